@@ -1,25 +1,23 @@
 #!/usr/bin/env bash
-# Restarts the nodes of a cluster one after the other; the next only when the cluster is whole again.
+# Restarts the nodes of a cluster one at a time, and waits until the cluster is healthy before each restart.
 #
 #   deploy/rolling-restart.sh [-n] NODE=PLACE...
 #
 #   NODE    a node's number
 #   PLACE   ssh:HOST, where the unit clavigerd runs (UNIT names another), or unit:UNIT on this host
-#   -n      look whether it could begin, and restart nothing
+#   -n      check whether the restart could begin, and restart nothing
 #
 #   deploy/rolling-restart.sh 1=ssh:claviger-1.example.org 2=ssh:claviger-2.example.org 3=ssh:claviger-3.example.org
 #
-# Wants `claviger` with the certificate of an operator and all nodes in CLAVIGER_ADDR (or in its configuration file), jq, and
-# leave to restart the units (SYSTEMCTL="sudo -n systemctl" where you are not root).
+# Needs `claviger` with the certificate of an operator and all nodes in CLAVIGER_ADDR (or in its configuration file), jq, and
+# permission to restart the units (SYSTEMCTL="sudo -n systemctl" where you are not root).
 #
-# A restarted node is sealed, and no other node opens it by itself unless `[unseal] by_peers` says so: that takes a ceremony, with a threshold of custodians, for
-# each node that is restarted. So have the custodians ready; the script says when they are wanted, and waits WAIT_OPEN_S
-# seconds (an hour, as long as a ceremony lasts). It asks for them only when the node has caught up: a ceremony passes over a
-# node that has not. A node with a static slot, or with an HSM that has a slot, opens itself: custodians are asked for only when it has
-# not done so in WAIT_HSM_S seconds.
+# A restarted node is sealed. Unless `[unseal] by_peers` lets its peers open it, each node needs a ceremony with a threshold of
+# custodians, so have them ready. The script says when it needs them, and waits WAIT_OPEN_S seconds (an hour, the lifetime of a
+# ceremony). It asks for them only after the node has caught up, because a ceremony skips a lagging node. A node with a static slot
+# or an HSM slot opens itself: the script asks for custodians only if it is still sealed after WAIT_HSM_S seconds.
 #
-# It stops at the first thing that is not as it should be and leaves the rest alone. Mend that, and call it again with the
-# nodes that are left.
+# The script stops at the first problem and does not touch the remaining nodes. Fix the problem, then run it again with those nodes.
 set -euo pipefail
 
 UNIT=${UNIT:-clavigerd}
@@ -33,7 +31,7 @@ read -ra SYSTEMCTL <<<"${SYSTEMCTL:-systemctl}"
 
 order=()
 declare -A places
-# The last status that was read, as JSON; and what was said where there is none.
+# The last status as JSON, and the error message if reading it failed.
 status=
 silence=
 
@@ -86,7 +84,7 @@ restart() {
   say "node $node is open and has caught up"
 }
 
-# A node that stops hands over the lead by itself; asked before, the cluster never waits for it.
+# A stopping node transfers leadership by itself. Asking first means that the cluster never waits for the transfer.
 hand_over() {
   local node=$1
   [ "$(ask .cluster.leader)" = "$node" ] || return 0
@@ -112,11 +110,11 @@ call_custodians() {
   say "    claviger custodian offer SHARE_FILE --identity FILE"
 }
 
-# What is asked of the status. A look that brings none is repeated by whoever waits.
+# Queries on the status. If a read returns no status, the waiting caller retries.
 
 look() {
   local code=0
-  # Exit status 2 says that a node is sealed, 3 that there is no majority, and both have an answer; 1 says that nobody answered, and why.
+  # Exit status 2: a node is sealed. 3: no majority. Both print a status. 1: no node answered, and the message says why.
   status=$(claviger operator status --output json 2>&1) || code=$?
   silence=
   case $code:$status in
@@ -130,7 +128,7 @@ ask() { jq -r "$1" <<<"$status"; }
 
 node_says() { ask "first(.cluster.nodes[]? | select(.node == $1)) | $2"; }
 
-# The first thing that is wrong; nothing when the cluster is whole.
+# Prints the first problem, or nothing if the cluster is healthy.
 trouble() {
   if [ -n "$silence" ]; then
     echo "$silence"
@@ -169,7 +167,7 @@ await() {
 
 must_be_whole() { whole || stop "the cluster is not whole, so nothing is restarted: $(trouble)"; }
 
-# A wrong place would restart another node than the one that handed over.
+# With a wrong PLACE, the script would restart a different node from the one that gave up leadership.
 must_be_at_its_place() {
   local node=$1 told found
   told=$(node_says "$node" .pid)

@@ -530,10 +530,10 @@ tests:
             exp_annotations:
               summary: "The certificate tls.peers of Claviger node node-1 expires in 13d 0h 0m 0s"
               description: >-
-                Renew it: `claviger cert issue` with --key, so that a certificate for peers keeps the node's identity key, or your own
-                authority. The node reads the new file within five seconds; `claviger cert show` shows what a file says. Where it ends in
-                .ca it is an authority: put the new one beside the old in that file, on all nodes and callers, before any certificate of
-                it is used.
+                Renew it with your own authority, or with `claviger cert issue` and --key, so that a peer certificate keeps the node's
+                identity key. The node reads the new file within five seconds; `claviger cert show` describes a file. A name that ends
+                in .ca is an authority: add the new authority beside the old one in that file, on all nodes and callers, before you use
+                any certificate that it issued.
       - alertname: ClavigerCertificateExpiresSoon
         eval_time: 10m
         exp_alerts:
@@ -541,6 +541,6 @@ tests:
             exp_annotations:
               summary: "The certificate tls.peers of Claviger node node-2 has 1d 0h 0m 0s left"
               description: >-
-                Once tls.clients has expired no caller believes the node, once tls.peers has, no peer does, and a node with an expired
-                one does not start again. Renew it now: `claviger cert issue` with --key; `claviger cert show` shows what a file says.
-                If the file is new already, the node could not read it: `journalctl -u clavigerd` says why.
+                Callers reject the node once tls.clients expires, and peers reject it once tls.peers expires. A node with an expired
+                certificate cannot restart. Renew it now: `claviger cert issue` with --key; `claviger cert show` describes a file. If
+                the file is already new, the node could not read it: `journalctl -u clavigerd` says why.
