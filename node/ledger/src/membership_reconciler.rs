@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// How often the leader compares Raft's membership with the member list.
 const LOOK_EACH: Duration = Duration::from_millis(250);
+/// Pause after the voters have changed, in which Raft's metrics catch up with the change.
+const AFTER_VOTE: Duration = Duration::from_millis(5);
 /// Longest pause before a failed step is tried again.
 const LOOK_AGAIN_MAX: Duration = Duration::from_secs(2);
 /// Longest wait for one step. After that, the membership is compared again.
@@ -56,29 +58,32 @@ impl MembershipReconciler {
         let mut wait = LOOK_EACH;
         loop {
             runtime::sleep(wait).await;
-            wait = if self.look().await { LOOK_EACH } else { (wait * 2).min(LOOK_AGAIN_MAX) };
+            wait = match self.look().await {
+                // A leader that has given its vote to another region hands over at once: until then every write crosses the link twice.
+                Ok(Some(Step::Vote(_))) => AFTER_VOTE,
+                Ok(_) => LOOK_EACH,
+                Err(why) => {
+                    tracing::warn!(why, "a change of Raft's membership failed, and is tried again");
+                    (wait * 2).clamp(LOOK_EACH, LOOK_AGAIN_MAX)
+                }
+            };
         }
     }
 
-    /// Returns true if the membership matches the member list, or a step towards it has succeeded.
-    async fn look(&self) -> bool {
+    /// Takes the next step towards the member list, if there is one, and returns it.
+    async fn look(&self) -> Result<Option<Step>, String> {
         // In recovery mode, the node votes alone. It must add no other node until the recovery grant is in the config chain.
         if !self.raft.is_leader() || self.peers.recovery_grant().is_some() {
-            return true;
+            return Ok(None);
         }
-        let Some(lead) = self.lead() else { return true };
+        let Some(lead) = self.lead() else { return Ok(None) };
         let roster = self.shared_state.view.read().roster().cloned();
         let Some(step) = roster.and_then(|roster| next(&roster, &self.seated(), self.peers.node())) else {
-            return true;
+            return Ok(None);
         };
         tracing::info!(?step, "changing Raft's membership to match the roster");
-        let why = match runtime::timeout(PATIENCE, self.take(step, lead)).await {
-            Ok(Ok(())) => return true,
-            Ok(Err(why)) => why,
-            Err(_) => "it has not been confirmed yet".into(),
-        };
-        tracing::warn!(why, "a change of Raft's membership failed, and is tried again");
-        false
+        let taken = runtime::timeout(PATIENCE, self.take(step.clone(), lead)).await;
+        taken.map_err(|_| "it has not been confirmed yet")?.map(|()| Some(step))
     }
 
     /// The leader id under which this node may change the membership.
