@@ -343,9 +343,8 @@ impl Fatal {
         match self {
             Fatal::Diverged { .. } | Fatal::Outvoted { .. } | Fatal::RolledBack(_) | Fatal::NewerRelease(_) => true,
             Fatal::Retired | Fatal::Torn { .. } | Fatal::Forked { .. } | Fatal::Rehearsal | Fatal::Mandated => true,
-            Fatal::Disk(_) | Fatal::Damaged(_) | Fatal::TruncatedApplied { .. } | Fatal::Raft(_) | Fatal::Abandoned => {
-                false
-            }
+            Fatal::TruncatedApplied { .. } => true,
+            Fatal::Disk(_) | Fatal::Damaged(_) | Fatal::Raft(_) | Fatal::Abandoned => false,
         }
     }
 }
@@ -366,7 +365,8 @@ impl fmt::Display for Fatal {
                 "this node's state differs from the cluster's as of entry {index}, as most nodes report: replace its \
                  disk"
             ),
-            Fatal::TruncatedApplied { index } => write!(f, "Raft wanted to truncate applied entries from {index} on"),
+            Fatal::TruncatedApplied { index } => write!(f, "this node has applied changes that the cluster does not have, from log entry {index} on: keep its disk, and \
+                 replace the node (runbook lost-node)"),
             Fatal::Damaged(what) => write!(f, "the data folder is damaged: {what}; {NEXT}"),
             Fatal::NewerRelease(found) => f.write_str(&newer_release(*found)),
             Fatal::RolledBack(what) => what.fmt(f),
