@@ -8,6 +8,7 @@ use crate::pki::{Authority, Credentials, path, uri};
 use crate::process::LOOK_EVERY;
 use crate::tool::Tool;
 use crate::wire::Line;
+use claviger_core::feature_level::FeatureLevel;
 use claviger_proto::v1::{
     GetClusterStatusRequest, GetClusterStatusResponse, GetSealStatusRequest, KeyGrant, NodeStatus, Role, RoleKind,
     SealState, SetRoleRequest,
@@ -267,6 +268,16 @@ impl Cluster {
                 Err(trouble) => return Err(trouble),
             }
         }
+    }
+
+    /// Waits until the cluster has the feature level of this release.
+    pub async fn upgraded(&self) -> Result<()> {
+        let started = Instant::now();
+        while self.status().await?.feature_level < FeatureLevel::SUPPORTED.0 {
+            (started.elapsed() < SETTLED_WITHIN).then_some(()).about("the feature level did not rise")?;
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        Ok(())
     }
 
     /// Waits until the node that answers knows a leader other than `not`; answers the leader and its term.

@@ -1,5 +1,4 @@
-//! Disks whose every sync takes long, links that carry little, and a node in another region. Nothing fails, and everything must
-//! work.
+//! Disks whose every sync takes long, links that carry little, and a node in another region, also behind a bad link.
 
 use claviger_core::name::{NodeId, TxnId};
 use claviger_core::record::View;
@@ -19,8 +18,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// A founded cluster with default timings on such hosts.
 async fn founded(seed: u64, sync_us: u64, bytes_per_ms: u64) -> Cluster {
+    founded_with(Timings::default(), seed, sync_us, bytes_per_ms).await
+}
+
+async fn founded_with(timings: Timings, seed: u64, sync_us: u64, bytes_per_ms: u64) -> Cluster {
     let trace = Arc::new(Trace::new(seed, None));
-    let mut cluster = Cluster::new(seed, Timings::default(), trace, Weather::FAIR, Honesty::Honest);
+    let mut cluster = Cluster::new(seed, timings, trace, Weather::FAIR, Honesty::Honest);
     cluster.nodes.values().for_each(|node| node.disk.delay_syncs(sync_us));
     cluster.hub.narrow(bytes_per_ms);
     for n in 1..=NODES {
@@ -45,24 +48,29 @@ fn simulate<T>(story: impl Future<Output = T>) -> T {
     builder.enable_time().start_paused(true).build().unwrap().block_on(story)
 }
 
-/// Writes three records of a megabyte less a little: as much as one batch holds.
-fn large(ledger: &Ledger, number: u8) -> Txn {
+fn three_records(ledger: &Ledger, number: u8, bytes: usize) -> Txn {
     let (revision, keys) = (ledger.revision(), (0..3).map(|n| register(2 * n)));
     Txn {
         id: TxnId([number; 16]),
         txn_count: revision.txn_count,
         decided_at: revision.cluster_time,
         preconditions: keys.clone().map(|key| Precondition::Exact(key, ledger.view().version(&key))).collect(),
-        puts: keys.map(|key| Put { key, value: vec![number; 1_000_000] }).collect(),
+        puts: keys.map(|key| Put { key, value: vec![number; bytes] }).collect(),
         deletes: vec![],
         effect: Effect::Records,
     }
 }
 
+/// Writes as much as one batch holds.
 async fn write_large(cluster: &Cluster, number: u8) -> Duration {
+    write(cluster, number, 1_000_000).await
+}
+
+async fn write(cluster: &Cluster, number: u8, bytes: usize) -> Duration {
     let (leader, since) = (cluster.leader().expect("it has one"), tokio::time::Instant::now());
     let ledger = cluster.ledger(leader).expect("running");
-    let done = cluster.run_on(leader, async move { ledger.propose(large(&ledger, number), LIMIT).await }).await;
+    let done =
+        cluster.run_on(leader, async move { ledger.propose(three_records(&ledger, number, bytes), LIMIT).await }).await;
     assert!(matches!(done, Some(Ok(Outcome::Accepted(_)))), "{done:?}");
     since.elapsed()
 }
@@ -124,5 +132,72 @@ fn a_node_150_ms_away_follows_the_log_and_its_lag_is_told() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(lag().await, Some(Duration::ZERO));
         assert_eq!(cluster.leader(), Some(leader), "it does not ask for votes");
+    });
+}
+
+/// A cluster that keeps a short log, and its node that is 75 ms away.
+async fn with_a_far_node(seed: u64) -> (Cluster, NodeId) {
+    let timings = Timings { snapshot_entries: 20, log_entries_kept: 10, log_entries_max: 60, ..Timings::default() };
+    let cluster = founded_with(timings, seed, 0, 0).await;
+    let far = (1..=NODES).map(NodeId).find(|n| Some(*n) != cluster.leader()).expect("two follow");
+    cluster.hub.part(BTreeSet::from([far]), 75_000);
+    (cluster, far)
+}
+
+fn cut_off(cluster: &Cluster, far: NodeId) {
+    for near in (1..=NODES).map(NodeId).filter(|node| *node != far) {
+        cluster.hub.cut(near, far);
+        cluster.hub.cut(far, near);
+    }
+}
+
+async fn until_it_has(cluster: &Cluster, far: NodeId, number: u8) {
+    let ledger = cluster.ledger(far).expect("running");
+    until(|| ledger.view().record(&register(0)).is_some_and(|record| record.value[..] == [number])).await;
+    assert_eq!(cluster.fatal(), []);
+}
+
+#[test]
+fn a_far_node_that_is_cut_off_every_other_minute_catches_up_each_time_and_delays_no_write() {
+    simulate(async {
+        let (cluster, far) = with_a_far_node(4).await;
+        let leader = cluster.leader();
+        for number in 1..=10 {
+            cut_off(&cluster, far);
+            assert!(write(&cluster, number, 1).await < Duration::from_millis(50));
+            tokio::time::sleep(LIMIT).await;
+            cluster.hub.mend();
+            until_it_has(&cluster, far, number).await;
+            tokio::time::sleep(LIMIT).await;
+            assert_eq!(cluster.leader(), leader);
+        }
+    });
+}
+
+#[test]
+fn a_far_node_that_was_cut_off_for_a_day_catches_up_by_a_snapshot() {
+    simulate(async {
+        let (cluster, far) = with_a_far_node(5).await;
+        cut_off(&cluster, far);
+        for hour in 1..=24 {
+            write(&cluster, hour, 1).await;
+            tokio::time::sleep(Duration::from_secs(3_600)).await;
+        }
+        cluster.hub.mend();
+        until_it_has(&cluster, far, 24).await;
+        assert!(cluster.ledger(far).expect("running").status().installed_index.is_some());
+    });
+}
+
+#[test]
+fn a_far_node_follows_where_two_frames_in_a_hundred_are_lost() {
+    simulate(async {
+        let (cluster, far) = with_a_far_node(6).await;
+        cluster.hub.weather(Weather { lost_once_in: 50, ..Weather::FAIR });
+        for number in 1..=200 {
+            until(|| cluster.leader().is_some()).await;
+            write(&cluster, number, 1).await;
+            until_it_has(&cluster, far, number).await;
+        }
     });
 }
