@@ -78,6 +78,8 @@ pub fn refused(place: impl fmt::Display, error: &object_store::Error) -> Failure
         "let the program list, write and read there, and delete if old backups are to go"
     } else if says(&["404 Not Found", "No such file"]) {
         "check --to; `claviger-backup list` shows what is there"
+    } else if says(&["timed out"]) {
+        "the destination is too slow or does not answer: check it and the way there, then try again"
     } else {
         "check --to and the way there, then try again"
     })

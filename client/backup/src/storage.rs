@@ -12,6 +12,8 @@ pub enum Answer {
     Refusal(u16, &'static str),
     /// None: the bucket closes the connection, and stops listening.
     Gone,
+    /// None: the bucket keeps the connection open until the caller closes it.
+    Silent,
     /// The object with one flipped bit.
     Flipped,
 }
@@ -68,6 +70,10 @@ fn serve(mut stream: TcpStream, held: &Mutex<Held>, answer: &impl Fn(&str) -> An
     reader.read_exact(&mut body).unwrap();
     let (status, body) = match answer(&first) {
         Answer::Gone => return None,
+        Answer::Silent => {
+            drop(reader.read(&mut [0]));
+            return Some(());
+        }
         Answer::Refusal(status, code) => {
             let secret = "<StringToSign>secret</StringToSign>";
             (status, format!("<Error><Code>{code}</Code><Message>no</Message>{secret}</Error>").into_bytes())

@@ -114,7 +114,12 @@ fn refuses_destinations_that_are_not_there_or_have_no_credentials() {
 }
 
 fn bucket(storage: &Storage) -> Destination {
+    bucket_waiting(storage, "60s")
+}
+
+fn bucket_waiting(storage: &Storage, silence: &str) -> Destination {
     let settings = [
+        ("AWS_READ_TIMEOUT", silence),
         ("AWS_ACCESS_KEY_ID", "id"),
         ("AWS_SECRET_ACCESS_KEY", "secret"),
         ("AWS_ENDPOINT_URL", &storage.address),
@@ -167,4 +172,12 @@ async fn refuses_a_bucket_that_is_gone_in_the_middle_or_gives_back_something_els
     let failure = keep(&file, &bucket(&storage)).await.unwrap_err();
     assert!(said(&failure).contains("read back, it is not what was uploaded"), "{failure}");
     assert!(storage.object().is_none(), "it was deleted there");
+}
+
+#[tokio::test]
+async fn refuses_a_bucket_that_is_too_slow() {
+    let storage = Storage::start(|line| if line.starts_with("PUT ") { Answer::Silent } else { Answer::Good });
+    let failure = keep(&released(), &bucket_waiting(&storage, "1s")).await.unwrap_err();
+    assert!(said(&failure).contains("too slow"), "{failure}");
+    assert!(storage.object().is_none());
 }
