@@ -158,9 +158,17 @@ pub fn check(file: &Path) -> Done<String> {
     if let Some(why) = config.told_elsewhere() {
         writeln!(text, "# peers: {why}")?;
     }
+    if config.tls_clients.ca != config.tls_peers.ca && same_content(&config.tls_clients.cert, &config.tls_peers.cert) {
+        let why = "cert is also the certificate of [tls.peers]; callers refuse it unless they trust the authority of the nodes";
+        writeln!(text, "# tls.clients: {why}")?;
+    }
     for (section, expires_at) in credentials.expiries {
         writeln!(text, "# {section}: the certificate expires at {expires_at}")?;
     }
     writeln!(text, "# {}: good", file.display())?;
     Ok(text)
+}
+
+fn same_content(one: &Path, other: &Path) -> bool {
+    std::fs::read(one).is_ok_and(|one| std::fs::read(other).is_ok_and(|other| one == other))
 }
