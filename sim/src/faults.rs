@@ -450,7 +450,7 @@ impl Blow {
     async fn hands_over(&self) -> bool {
         let errand = self.errand(Operation::TransferLeader);
         let done = errand.run(self.leader(), |life, ctx| {
-            Box::pin(async move { life.node.service().transfer_leader(ctx, ()).await })
+            Box::pin(async move { life.node.membership().transfer_leader(ctx, ()).await })
         });
         matches!(done.await.answer, Some(Ok(())))
     }

@@ -183,7 +183,7 @@ impl Change<'_> {
             let errand = Errand::of_root(self.scene, Operation::CreateJoinTicket, self.dice);
             let given = errand.run(self.somebody(), |life, ctx| {
                 Box::pin(async move {
-                    life.node.service().create_join_ticket(ctx, req).await.map(|(ticket, _)| ticket.to_text())
+                    life.node.membership().create_join_ticket(ctx, req).await.map(|(ticket, _)| ticket.to_text())
                 })
             });
             if let Some(Ok(ticket)) = given.await.answer {
@@ -216,7 +216,7 @@ impl Change<'_> {
             let errand = Errand::of_root(self.scene, Operation::SetMemberRole, self.dice);
             let asked = req.clone();
             let set = errand.run(self.somebody(), move |life, ctx| {
-                Box::pin(async move { life.node.service().set_member_role(ctx, (asked, None)).await })
+                Box::pin(async move { life.node.membership().set_member_role(ctx, (asked, None)).await })
             });
             if let Some(Ok(_)) = self.sound("a change of roles", set.await.answer) {
                 self.most_can_vote(&before);

@@ -1,8 +1,10 @@
-//! The node's periodic tasks: sync and sign the audit log, follow the seal and the HSM, open a static slot, expire old data.
+//! The node's periodic tasks: follow the seal and the HSM, open a static slot, expire old data.
 
 use crate::api::Health;
+use crate::audit::AuditManager;
+use crate::membership::Membership;
 use crate::node::task;
-use crate::service::{Closed, Service};
+use crate::service::Service;
 use crate::unsealer::{Unsealer, attend, follow_terms, gather, probe};
 use claviger_core::decide;
 use claviger_core::error::Error;
@@ -13,21 +15,12 @@ use futures_util::future::select;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Longest time until an audit record is durable.
-const SYNC_EVERY: Duration = Duration::from_millis(100);
-/// How often a new head of the audit log is stored in the ledger, if there are new records.
-const HEAD_EVERY: Duration = Duration::from_secs(1);
-/// How often merged records are written, a failed audit log is tried again, and its file is checked.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-
 /// How often a node checks for new shares that are ready to be used: the node that recorded the last consent may have crashed.
 const RESHARING_EVERY: Duration = Duration::from_secs(10);
 /// How often a node checks whether all members support a higher feature level.
 const LEVEL_EVERY: Duration = Duration::from_secs(5);
 /// How often an open node checks whether cluster time lags.
 const TIME_EVERY: Duration = Duration::from_secs(1);
-/// How often old audit records are removed.
-const REMOVE_EVERY: Duration = Duration::from_secs(3_600);
 /// How often expired requests are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 /// How often a node with a static slot checks whether its state is confirmed.
@@ -38,13 +31,8 @@ const REQUESTS_AT_ONCE: usize = 256;
 /// Starts the node's periodic tasks. Each ends when the node is dropped.
 pub(crate) fn start(unsealer: &Arc<Unsealer>, health: Health) {
     let service = &unsealer.service;
-    task(sync_book(Arc::downgrade(service)));
-    task(look_after_book(Arc::downgrade(service)));
-    task(sign_book(Arc::downgrade(service)));
-    if service.config.audit_kept.is_some() {
-        task(remove_old_pages(Arc::downgrade(service)));
-    }
-    task(follow_seal(Arc::downgrade(service), health));
+    unsealer.audit.start();
+    task(follow_seal(Arc::downgrade(&unsealer.audit), health));
     task(follow_ledger(Arc::downgrade(unsealer)));
     task(expire_requests(Arc::downgrade(service)));
     task(finish_resharing(Arc::downgrade(unsealer)));
@@ -52,91 +40,15 @@ pub(crate) fn start(unsealer: &Arc<Unsealer>, health: Health) {
     task(attend(Arc::downgrade(unsealer)));
     task(gather(Arc::downgrade(unsealer)));
     task(follow_terms(Arc::downgrade(unsealer)));
-    task(raise_feature_level(Arc::downgrade(service)));
+    task(raise_feature_level(Arc::downgrade(&unsealer.membership)));
     task(keep_time(Arc::downgrade(service)));
-    task(join(service.clone()));
+    task(join(unsealer.membership.clone()));
 }
 
 /// Keeps the service alive until the node belongs to a cluster; it can do nothing else before.
-async fn join(service: Arc<Service>) {
-    if let Some(ticket) = &service.config.ticket {
-        service.join(ticket).await;
-    }
-}
-
-async fn sync_book(service: Weak<Service>) {
-    loop {
-        runtime::sleep(SYNC_EVERY).await;
-        let Some(service) = service.upgrade() else { return };
-        if service.audit_log.dirty() {
-            // The audit log keeps the error, and refuses further records.
-            let _ = service.audit_log.sync().await;
-        }
-    }
-}
-
-/// Writes what waits: merged records, records for which the disk had no room, and the whole file if it was removed.
-async fn look_after_book(service: Weak<Service>) {
-    let mut told = None;
-    loop {
-        runtime::sleep(LOOK_EVERY).await;
-        let Some(service) = service.upgrade() else { return };
-        service.audit_log.write_floods();
-        let written = service.audit_log.write_again();
-        written.into_iter().for_each(|txn| service.closed.lock().add(Closed::In(txn)));
-        if service.audit_log.failed() {
-            continue;
-        }
-        let found = service.audit_log.restore_if_removed();
-        match &found {
-            Ok(None) => {}
-            Ok(Some(file)) => tracing::error!(
-                file,
-                "a file of the audit book was removed while this node writes it: it is written again, whole; find out what \
-                 removes files there, and keep it out of the data folder"
-            ),
-            Err(_) if told == found.as_ref().err().cloned() => {}
-            Err((file, why)) => tracing::error!(
-                file,
-                %why,
-                "a file of the audit book was replaced or changed while this node writes it: keep a copy of the folder, and find \
-                 out what changes files there; if another file has its name, move that away while this node runs: it then \
-                 writes its own again"
-            ),
-        }
-        told = found.err();
-    }
-}
-
-/// Signs the first record after a pause at once, so that a young log can be verified, and later ones together.
-async fn sign_book(service: Weak<Service>) {
-    let Some(mut newest) = service.upgrade().map(|service| service.audit_log.follow()) else { return };
-    loop {
-        newest.borrow_and_update();
-        let Some(running) = service.upgrade() else { return };
-        let is_open = running.seal.is_open();
-        let signed = running.sign_head().await;
-        if let Err(why) = &signed {
-            tracing::debug!(%why, "the audit head waits");
-        }
-        drop(running);
-        // A sealed node signs nothing, and its opening writes a record.
-        if is_open {
-            runtime::sleep(HEAD_EVERY).await;
-        }
-        if signed.is_ok() && newest.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-async fn remove_old_pages(service: Weak<Service>) {
-    loop {
-        runtime::sleep(REMOVE_EVERY).await;
-        let Some(service) = service.upgrade() else { return };
-        if let Err(why) = service.remove_old_pages().await {
-            tracing::debug!(%why, "old pages of the audit book wait");
-        }
+async fn join(membership: Arc<Membership>) {
+    if let Some(ticket) = &membership.service.config.ticket {
+        membership.join(ticket).await;
     }
 }
 
@@ -183,11 +95,11 @@ async fn keep_time(service: Weak<Service>) {
     }
 }
 
-async fn raise_feature_level(service: Weak<Service>) {
+async fn raise_feature_level(membership: Weak<Membership>) {
     loop {
         runtime::sleep(LEVEL_EVERY).await;
-        let Some(service) = service.upgrade() else { return };
-        if let Err(why) = service.raise_feature_level().await {
+        let Some(membership) = membership.upgrade() else { return };
+        if let Err(why) = membership.raise_feature_level().await {
             tracing::debug!(%why, "a higher feature level waits");
         }
     }
@@ -216,8 +128,10 @@ impl Service {
     }
 }
 
-async fn follow_seal(service: Weak<Service>, health: Health) {
-    let Some((mut open, mut usable)) = service.upgrade().map(|s| (s.seal.follow(), s.audit_log.follow_usable())) else {
+async fn follow_seal(audit: Weak<AuditManager>, health: Health) {
+    let Some((mut open, mut usable)) =
+        audit.upgrade().map(|a| (a.service.seal.follow(), a.service.audit_log.follow_usable()))
+    else {
         return;
     };
     // Records that a crash left open are closed once after the start. This process closes its own.
@@ -225,12 +139,12 @@ async fn follow_seal(service: Weak<Service>, health: Health) {
     loop {
         let now_open = *open.borrow_and_update();
         drop(usable.borrow_and_update());
-        let Some(service) = service.upgrade() else { return };
-        health.set_open(now_open && !service.audit_log.failed()).await;
+        let Some(audit) = audit.upgrade() else { return };
+        health.set_open(now_open && !audit.service.audit_log.failed()).await;
         if now_open && left_open {
-            left_open = !settled(service.close_left_open().await);
+            left_open = !settled(audit.close_left_open().await);
         }
-        drop(service);
+        drop(audit);
         if select(open.changed(), usable.changed()).await.factor_first().0.is_err() {
             return;
         }

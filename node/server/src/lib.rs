@@ -1,6 +1,6 @@
 //! claviger-server: the node. `api` translates gRPC; `service` authorises, acts and records; `unsealer` opens and seals the node; `seal`
 //! holds what the root key decrypts; `key_cache` holds the keys in use; `audit` is the audit log; `authorizer` decides what a caller may
-//! do; `peers` answers other nodes. [`Node::start`] connects them.
+//! do; `membership` changes the members; `peers` answers other nodes. [`Node::start`] connects them.
 
 mod api;
 mod audit;
@@ -10,6 +10,7 @@ mod background;
 #[doc(hidden)]
 pub mod fuzz;
 mod key_cache;
+pub mod membership;
 #[cfg(test)]
 mod memory;
 mod metrics;

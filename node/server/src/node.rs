@@ -1,13 +1,14 @@
 //! Builds a running node from an environment and a configuration. The only place that connects the parts.
 
 use crate::api::{self, Connection, Health};
-use crate::audit::{AuditLog, AuditLogFailed};
+use crate::audit::{AuditLog, AuditLogFailed, AuditManager};
 use crate::authorizer::Authorizer;
 use crate::background;
+use crate::membership::Membership;
 use crate::metrics::{Metrics, Now};
 use crate::peers::PeerHandler;
 use crate::seal::Seal;
-use crate::service::{CallerLimit, OfCallers, RecordAllowance, Service};
+use crate::service::{CallerLimit, OfCallers, Service};
 use crate::unsealer::{InitOutcome, InitRequest, Module, Unsealer};
 use crate::watcher::Watcher;
 use claviger_core::audit::AuditRecord;
@@ -143,6 +144,8 @@ impl StartFailed {
 pub struct Node {
     service: Arc<Service>,
     unsealer: Arc<Unsealer>,
+    pub(crate) audit: Arc<AuditManager>,
+    membership: Arc<Membership>,
     health: Health,
     ended: watch::Receiver<Option<Ended>>,
 }
@@ -178,13 +181,9 @@ impl Node {
             seal: Seal::new(ledger.clone()),
             audit_log,
             metrics: Metrics::new(env.clock.now()),
-            allowance: RecordAllowance::default(),
-            closed: parking_lot::Mutex::default(),
             saving: Arc::default(),
             streams: CallerLimit::for_streams(),
             long_calls: CallerLimit::for_long_calls(),
-            statuses: CallerLimit::for_statuses(),
-            searches: CallerLimit::for_searches(),
             items_of_callers: OfCallers::default(),
             clocks_asked: tokio::sync::Mutex::default(),
             stopping: watch::channel(false).0,
@@ -192,14 +191,15 @@ impl Node {
             env,
             ledger,
         });
-        let unsealer = Unsealer::new(service.clone());
+        let (audit, membership) = (AuditManager::new(service.clone()), Membership::new(service.clone()));
+        let unsealer = Unsealer::new(service.clone(), audit.clone(), membership.clone());
         watcher.bind(&unsealer);
         let health = Health::sealed().await;
         // Logs a problem now, and not only when custodians have met: the node votes and stores data, but will refuse to be opened.
-        let _ = service.book_holds_its_head(&service.ledger.view());
+        let _ = audit.book_holds_its_head(&service.ledger.view());
         service.announce();
         background::start(&unsealer, health.clone());
-        Ok(Node { service, unsealer, health, ended })
+        Ok(Node { service, unsealer, audit, membership, health, ended })
     }
 
     /// The gRPC services for callers.
@@ -214,6 +214,10 @@ impl Node {
 
     pub fn unsealer(&self) -> &Arc<Unsealer> {
         &self.unsealer
+    }
+
+    pub fn membership(&self) -> &Arc<Membership> {
+        &self.membership
     }
 
     /// For reads only: all writes must go through the service.
@@ -326,7 +330,7 @@ impl Node {
 
     /// Stores the last audit head, and transfers the leadership. Waits for either only briefly: without a majority neither is possible.
     async fn part(&self) {
-        match runtime::timeout(PARTING_WAIT, self.service.sign_head()).await {
+        match runtime::timeout(PARTING_WAIT, self.audit.sign_head()).await {
             Ok(Ok(())) => {}
             Ok(Err(why)) => tracing::warn!(
                 %why,

@@ -38,7 +38,7 @@ impl Listener for PeerHandler {
             | FrameKind::Compare
             | FrameKind::Discovery
             | FrameKind::RollbackCheck => service.ledger.handle(from, frame),
-            FrameKind::Join => Box::pin(async move { service.handle_join(from, frame.body).await }),
+            FrameKind::Join => Box::pin(async move { unsealer.membership.handle_join(from, frame.body).await }),
             FrameKind::Init => Box::pin(async move { unsealer.handle_init(from, frame.body).await }),
             FrameKind::Ceremony => Box::pin(async move {
                 service.known_peer(&from)?;

@@ -257,7 +257,7 @@ impl TestCluster {
         let (node, out) = (self.node(1), NodeId(n));
         let ctx = |operation| node.service().ctx(Some(&self.admin.der), operation);
         let req = MemberRoleRequest::one(out, Role::Learner, None);
-        node.service().set_member_role(&ctx(Operation::SetMemberRole), (req, None)).await.unwrap();
+        node.membership().set_member_role(&ctx(Operation::SetMemberRole), (req, None)).await.unwrap();
         // Until Raft's membership has followed.
         let until = runtime::now() + 10 * LIMIT;
         while let Err(why) = node.unsealer().retire_member(&ctx(Operation::RetireMember), (out, None)).await {

@@ -1,7 +1,7 @@
 //! The audit log of the node that is asked: `claviger.v1.Audit`.
 
 use super::{GrpcApi, Reply, convert, status, stream};
-use crate::service::Tail;
+use crate::audit::Tail;
 use claviger_core::policy::Operation;
 use claviger_proto::v1::{self, audit_server::Audit};
 use futures_util::StreamExt;
@@ -17,11 +17,11 @@ impl Audit for GrpcApi {
 
     async fn tail_audit(&self, request: Request<v1::TailAuditRequest>) -> Reply<Pages> {
         let (ctx, req) = self.admit(request, Operation::TailAudit);
-        let answer = async { self.service.tail_audit(ctx.known()?, convert::tail_audit(req)?).await }.await;
-        let service = self.service.clone();
+        let answer = async { self.audit.tail_audit(ctx.known()?, convert::tail_audit(req)?).await }.await;
+        let audit = self.audit.clone();
         let pages = |mut tail: Tail| -> Pages {
             let end = iter(tail.searched.take().map(|searched| Ok(convert::searched_out(searched))));
-            let pages = stream::pages(service, tail).map(|page| page.map(convert::page_out).map_err(status::of));
+            let pages = stream::pages(audit, tail).map(|page| page.map(convert::page_out).map_err(status::of));
             Box::pin(pages.chain(end))
         };
         self.close(ctx, answer.map(pages)).await
@@ -30,7 +30,7 @@ impl Audit for GrpcApi {
     async fn get_audit_head(&self, request: Request<v1::GetAuditHeadRequest>) -> Reply<v1::GetAuditHeadResponse> {
         let (ctx, req) = self.admit(request, Operation::GetAuditHead);
         let answer = async {
-            let head = self.service.get_audit_head(ctx.known()?, convert::get_audit_head(req)?).await;
+            let head = self.audit.get_audit_head(ctx.known()?, convert::get_audit_head(req)?).await;
             head.map(convert::get_audit_head_done)
         };
         let answer = answer.await;

@@ -37,7 +37,7 @@ impl Cluster for GrpcApi {
     ) -> Reply<v1::GetClusterStatusResponse> {
         let (ctx, req) = self.admit(request, Operation::GetClusterStatus);
         let answer = async {
-            self.service
+            self.membership
                 .get_cluster_status(ctx.known()?, convert::get_cluster_status(req)?)
                 .await
                 .map(convert::get_cluster_status_done)
@@ -49,7 +49,7 @@ impl Cluster for GrpcApi {
     async fn transfer_leader(&self, request: Request<v1::TransferLeaderRequest>) -> Reply<v1::TransferLeaderResponse> {
         let (ctx, req) = self.admit(request, Operation::TransferLeader);
         let answer = async {
-            self.service
+            self.membership
                 .transfer_leader(ctx.known()?, convert::transfer_leader(req)?)
                 .await
                 .map(convert::transfer_leader_done)
@@ -64,7 +64,7 @@ impl Cluster for GrpcApi {
     ) -> Reply<v1::CreateJoinTicketResponse> {
         let (ctx, req) = self.admit(request, Operation::CreateJoinTicket);
         let answer = async {
-            self.service
+            self.membership
                 .create_join_ticket(ctx.known()?, convert::create_join_ticket(req)?)
                 .await
                 .map(convert::create_join_ticket_done)
@@ -76,7 +76,7 @@ impl Cluster for GrpcApi {
     async fn set_member_role(&self, request: Request<v1::SetMemberRoleRequest>) -> Reply<v1::SetMemberRoleResponse> {
         let (ctx, req) = self.admit(request, Operation::SetMemberRole);
         let answer = async {
-            self.service
+            self.membership
                 .set_member_role(ctx.known()?, convert::set_member_role(req)?)
                 .await
                 .map(convert::set_member_role_done)

@@ -1,9 +1,8 @@
 //! Checks that requests are converted correctly, whatever protobuf they were read from.
 
 use super::convert;
-use crate::service::{
-    BATCH_ITEMS_MAX, PIECE_BYTES_MAX, Piece, PipelineItem, PipelineRequest, SetRoleRequest, TailRequest,
-};
+use crate::audit::TailRequest;
+use crate::service::{BATCH_ITEMS_MAX, PIECE_BYTES_MAX, Piece, PipelineItem, PipelineRequest, SetRoleRequest};
 use claviger_core::ciphertext::{OVERHEAD_BYTES, PLAINTEXT_BYTES_MAX};
 use claviger_core::error::Error;
 use claviger_proto::v1;

@@ -29,6 +29,8 @@ pub use health::Health;
 pub use matrix::{ANSWER_STREAMS, REQUEST_STREAMS, check_matrix};
 pub use unread::{Sending, Sent, Unread};
 
+use crate::audit::AuditManager;
+use crate::membership::Membership;
 use crate::service::{RequestContext, Service};
 use crate::unsealer::Unsealer;
 use claviger_core::error::Error;
@@ -55,6 +57,8 @@ const SEAL_MESSAGE_BYTES_MAX: usize = 128 << 10;
 pub struct GrpcApi {
     service: Arc<Service>,
     unsealer: Arc<Unsealer>,
+    audit: Arc<AuditManager>,
+    membership: Arc<Membership>,
 }
 
 impl GrpcApi {
@@ -83,20 +87,25 @@ impl GrpcApi {
 
 /// All services for callers, with health and, if `reflection` is set, reflection.
 pub fn routes(unsealer: &Arc<Unsealer>, health: &Health, reflection: bool) -> Routes {
-    let door = GrpcApi { service: unsealer.service.clone(), unsealer: unsealer.clone() };
+    let api = GrpcApi {
+        service: unsealer.service.clone(),
+        unsealer: unsealer.clone(),
+        audit: unsealer.audit.clone(),
+        membership: unsealer.membership.clone(),
+    };
     let mut routes = Routes::builder();
     routes.add_service(health.server());
     macro_rules! serve {
         ($($server:ident),*) => {
             $(
-                let server = $server::new(door.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-                routes.add_service(Readable::new(server, &door.service, "a request of more than 4 MiB"));
+                let server = $server::new(api.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+                routes.add_service(Readable::new(server, &api.service, "a request of more than 4 MiB"));
             )*
         };
     }
     serve!(ApprovalsServer, AuditServer, ClusterServer, CryptoServer, KeysServer, RolesServer);
-    let server = SealServer::new(door.clone()).max_decoding_message_size(SEAL_MESSAGE_BYTES_MAX);
-    routes.add_service(Readable::new(server, &door.service, "a request of more than 128 KiB"));
+    let server = SealServer::new(api.clone()).max_decoding_message_size(SEAL_MESSAGE_BYTES_MAX);
+    routes.add_service(Readable::new(server, &api.service, "a request of more than 128 KiB"));
     if reflection {
         routes.add_service(reflect());
     }

@@ -1,9 +1,8 @@
 //! Streams: the only part of the API with loops.
 
 use super::{convert, status};
-use crate::service::{
-    DecryptStreamRequest, EncryptStreamRequest, NamedRecord, Piece, PipelineItem, Service, SnapshotFile, Tail,
-};
+use crate::audit::{AuditManager, NamedRecord, Tail};
+use crate::service::{DecryptStreamRequest, EncryptStreamRequest, Piece, PipelineItem, SnapshotFile};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1;
@@ -16,18 +15,18 @@ use tonic::{Status, Streaming};
 const PAGES_IN_TURN: usize = 256;
 
 /// The audit records of a tail and, if it follows the audit log, each new one when it is written.
-pub(super) fn pages(service: Arc<Service>, tail: Tail) -> impl Stream<Item = Result<NamedRecord, Error>> {
-    stream::unfold((service, tail, 0), |(service, mut tail, sent)| async move {
+pub(super) fn pages(audit: Arc<AuditManager>, tail: Tail) -> impl Stream<Item = Result<NamedRecord, Error>> {
+    stream::unfold((audit, tail, 0), |(audit, mut tail, sent)| async move {
         loop {
             if let Some(page) = tail.pages.pop_front() {
                 if sent % PAGES_IN_TURN == 0 {
-                    service.long_calls.take_turn(*tail.reader.key_hash()).await;
+                    audit.service.long_calls.take_turn(*tail.reader.key_hash()).await;
                 }
-                return Some((Ok(page), (service, tail, sent + 1)));
+                return Some((Ok(page), (audit, tail, sent + 1)));
             }
             let newest = tail.follow.as_mut()?;
-            match service.pages_from(&tail.reader, tail.next).await {
-                Err(end) => return Some((Err(end), (service, Tail { follow: None, ..tail }, sent))),
+            match audit.pages_from(&tail.reader, tail.next).await {
+                Err(end) => return Some((Err(end), (audit, Tail { follow: None, ..tail }, sent))),
                 Ok(found) if found.is_empty() => newest.changed().await.ok()?,
                 Ok(found) => {
                     tail.next = found.last().map_or(tail.next, |page| page.record.number + 1);

@@ -1,9 +1,11 @@
 //! The node's audit log: append-only files of chained audit records, with signed heads between.
 //!
-//! Must not contain: the meaning of audit records (core), or who may read them (service).
+//! Must not contain: the meaning of audit records (core).
 
+mod allowance;
 mod flood;
 mod group_commit;
+mod manager;
 mod outage;
 mod reopen;
 mod retention;
@@ -12,6 +14,7 @@ mod tags;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use manager::{AuditManager, Closed, NamedRecord, SearchRequest, Searched, Tail, TailRequest, about_key};
 pub use search::{FoundRecords, SearchPlace};
 pub(crate) use tags::{TagNames, Tags};
 
@@ -73,6 +76,8 @@ pub struct AuditLog {
     usable: watch::Sender<()>,
     group_commit: GroupCommit,
     flood: Flood,
+    allowance: allowance::RecordAllowance,
+    pub(crate) closed: Mutex<manager::ClosedPages>,
     /// The head that the files were last searched for, as number and hash of its audit record, and whether they had it.
     searched: Mutex<Option<((u64, Digest), bool)>>,
 }
@@ -115,6 +120,8 @@ impl AuditLog {
             usable: watch::channel(()).0,
             group_commit: GroupCommit::default(),
             flood: Flood::default(),
+            allowance: Default::default(),
+            closed: Mutex::default(),
             searched: Mutex::default(),
         })
     }

@@ -77,7 +77,7 @@ impl CallerLimit {
     }
 
     /// Waits until the caller is below its limit.
-    pub(super) async fn enter(&self, caller: KeyHash) -> Result<Admitted, UnavailableReason> {
+    pub(crate) async fn enter(&self, caller: KeyHash) -> Result<Admitted, UnavailableReason> {
         let own = self.of_caller(caller).acquire_owned().await.map_err(|_| UnavailableReason::Stopping)?;
         Ok(Admitted { _of_caller: own, _of_all: None })
     }
@@ -144,12 +144,6 @@ impl Service {
             }
             admitted => admitted,
         }
-    }
-
-    /// Waits until the caller has few search answers left to read.
-    pub(super) async fn search_place(&self, ctx: &RequestContext) -> Result<Admitted, Error> {
-        let entering = self.searches.enter(*ctx.caller()?.key_hash());
-        Ok(runtime::timeout(self.config.request_wait, entering).await.map_err(|_| UnavailableReason::Overloaded)??)
     }
 }
 

@@ -1,49 +1,40 @@
 //! The service of a node: it reads the replicated records, authorises the caller, acts, and writes the audit record. `api` only translates;
-//! `unsealer` opens and seals the node.
+//! `unsealer` opens and seals the node, `membership` changes the members, and `audit` looks after the audit log.
 //!
 //! Must not contain: gRPC, the callers' protobuf types, TLS.
 
-mod allowance;
 mod approvals;
-mod audit_log;
+mod audit_record;
 mod batch;
 mod caller_access;
 mod caller_limit;
 pub(crate) mod change;
 mod chunks;
-mod cluster;
 mod cluster_time;
 mod crypto;
 mod data_keys;
-mod feature_level;
 mod idle;
 mod items;
-mod join;
 mod keys;
-mod members;
+mod node_status;
 mod pipeline;
 mod request_context;
-mod retention;
 mod roles;
-mod search;
 mod snapshot;
 
-pub(crate) use allowance::RecordAllowance;
-pub(crate) use caller_limit::{CallerLimit, OfCallers};
+pub(crate) use caller_limit::{Admitted, CallerLimit, OfCallers};
 
 pub use approvals::Approvals;
-pub use audit_log::Tail;
-pub(crate) use audit_log::{Closed, ClosedPages};
 pub use batch::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BatchRequest, Batched};
 pub use change::RequestStamp;
 pub use chunks::{
     ChunkCourse, Chunks, DecryptStreamRequest, EncryptStreamRequest, PIECE_BYTES_MAX, Piece, STREAM_IDLE_MS_MAX,
     StreamStart,
 };
-pub use cluster::{ClusterView, NodeView};
 pub use crypto::{DecryptRequest, EncryptRequest, ReEncryptRequest};
 pub use data_keys::{DATA_KEY_BYTES_MIN, DataKey, DataKeyRequest, MessageKeyRequest, RANDOM_BYTES_MAX};
 pub use keys::{CreateRequest, KeyAt, KeyPage, KeyRequest, ListRequest, UpdateRequest};
+pub use node_status::NodeView;
 #[cfg(test)]
 pub(crate) use pipeline::{ANSWERS_UNREAD_MS_MAX, ITEMS_TOGETHER};
 pub use pipeline::{
@@ -52,8 +43,6 @@ pub use pipeline::{
 };
 pub use request_context::{Audited, RequestContext};
 pub use roles::{DeleteRoleRequest, RoleAt, RolePage, SetRoleRequest};
-pub(crate) use search::about_key;
-pub use search::{NamedRecord, SearchRequest, Searched, TailRequest};
 pub use snapshot::SnapshotFile;
 
 use crate::audit::AuditLog;
@@ -101,18 +90,12 @@ pub struct Service {
     pub(crate) seal: Seal,
     pub(crate) audit_log: AuditLog,
     pub(crate) metrics: Metrics,
-    pub(crate) allowance: RecordAllowance,
-    pub(crate) closed: parking_lot::Mutex<ClosedPages>,
     /// Cloned by each snapshot export that is under way; its reference count limits them.
     pub(crate) saving: Arc<()>,
     /// Open chunk streams.
     pub(crate) streams: CallerLimit,
     /// Lists and batches that are under way.
     pub(crate) long_calls: CallerLimit,
-    /// Cluster status calls that are under way.
-    pub(crate) statuses: CallerLimit,
-    /// Audit log searches, until their answers are sent.
-    pub(crate) searches: CallerLimit,
     /// Bytes of pipeline items on all streams of each caller.
     pub(crate) items_of_callers: OfCallers<AtomicUsize>,
     /// When the voters were last asked for their clocks because cluster time lagged. Locked while they are asked.

@@ -1,9 +1,9 @@
 //! One request, from its arrival to its audit record. No answer is sent before its record is written.
 
-use super::audit_log::{Closed, Entry};
+use super::audit_record::Entry;
 use super::items::{Alike, Items, Keys};
 use super::{AgeLimit, Patience, ReadOptions, Reading, Service};
-use crate::audit::AuditLogFailed;
+use crate::audit::{AuditLogFailed, Closed};
 use crate::authorizer;
 use claviger_core::audit::{AuditRecord, OutcomeWord};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
@@ -357,7 +357,7 @@ impl RequestContext {
         for (page, first) in pages.iter().zip(&first_of) {
             service.metrics.answered(made[*first].ctx.operation, page.outcome, page.count);
         }
-        let written = match service.is_flood(&mut pages) {
+        let written = match service.audit_log.is_flood(&mut pages, service.now()) {
             true => service.audit_log.write_with_next_second(pages).await,
             false => service.audit_log.write_all(pages),
         };
@@ -420,12 +420,12 @@ impl RequestContext {
 
     /// Shares one write to the file with other requests: a write costs as much as an encryption.
     async fn write(&self, outcome: OutcomeWord) -> Result<(), AuditLogFailed> {
-        self.service.write_down(self.pages(outcome)).await?;
+        self.service.audit_log.write_down(self.pages(outcome), self.service.now()).await?;
         // Only a transaction that was accepted for certain is closed. Otherwise its stored record stays, and is checked when the node opens
         // again.
         let proposed = self.notes.lock().proposed;
         if let (Some((txn, _)), OutcomeWord::Ok) = (proposed, outcome) {
-            self.service.closed.lock().add(Closed::In(txn));
+            self.service.audit_log.closed.lock().add(Closed::In(txn));
         }
         Ok(())
     }
@@ -490,7 +490,7 @@ impl Drop for RequestContext {
     fn drop(&mut self) {
         if !self.closed {
             let late: Result<(), Error> = Err(UnavailableReason::Deadline.into());
-            self.service.write_down_late(self.pages(OutcomeWord::of(&late)));
+            self.service.audit_log.write_down_late(self.pages(OutcomeWord::of(&late)), self.service.now());
             self.took(self.service.now());
         }
     }

@@ -327,7 +327,7 @@ impl Unsealer {
             return Err(UnavailableReason::HsmAway.into());
         }
         if !self.service.seal.is_open() {
-            self.service.book_holds_its_head(&self.service.ledger.view())?;
+            self.audit.book_holds_its_head(&self.service.ledger.view())?;
         }
         self.service.believed().await
     }
@@ -339,7 +339,7 @@ impl Unsealer {
         if !self.service.ledger.trusted() || alone {
             return Err(UnavailableReason::Unproven.into());
         }
-        self.service.book_holds_its_head(view)?;
+        self.audit.book_holds_its_head(view)?;
         self.service.seal.open(root, view)?;
         *self.initialized.lock() = None;
         self.service.page_opening(by);

@@ -36,6 +36,8 @@ pub use status::SealStatus;
 pub(crate) use terms::follow_terms;
 pub use unseal::{Begun, OfferShareRequest, Offered};
 
+use crate::audit::AuditManager;
+use crate::membership::Membership;
 use crate::service::Service;
 use claviger_core::name::NodeId;
 use claviger_ledger::Restored;
@@ -47,6 +49,8 @@ use std::sync::Arc;
 /// Opens and seals one node.
 pub struct Unsealer {
     pub(crate) service: Arc<Service>,
+    pub(crate) audit: Arc<AuditManager>,
+    pub(crate) membership: Arc<Membership>,
     /// Kept until the first share is accepted, for an administrator whose answer was lost.
     initialized: Mutex<Option<(InitRequest, InitOutcome)>>,
     initializing: tokio::sync::Mutex<()>,
@@ -68,11 +72,13 @@ pub struct Unsealer {
 
 impl Unsealer {
     /// For a node that has just started, and is sealed.
-    pub(crate) fn new(service: Arc<Service>) -> Arc<Self> {
+    pub(crate) fn new(service: Arc<Service>, audit: Arc<AuditManager>, membership: Arc<Membership>) -> Arc<Self> {
         let auto_unseal = AutoUnseal::on(&*service.env.disk);
         let seal_history = SealHistory::from_start(service.now(), auto_unseal.waits_for_people());
         Arc::new(Unsealer {
             service,
+            audit,
+            membership,
             initialized: Mutex::new(None),
             initializing: tokio::sync::Mutex::new(()),
             agreed: Arc::default(),

@@ -342,7 +342,7 @@ impl Unsealer {
         }
         let view = self.service.ledger.view();
         // Checked first: otherwise the node could not be opened after its generation has begun.
-        self.service.book_holds_its_head(&view)?;
+        self.audit.book_holds_its_head(&view)?;
         drop(self.half_by_hsm(&view).await?);
         let proof = self.service.ledger.proof().ok_or(UnavailableReason::NotInitialized)?;
         let end = self.service.ledger.log_end().ok_or(UnavailableReason::NotInitialized)?;
@@ -469,7 +469,7 @@ impl Unsealer {
     /// Refuses if this node has a recovery grant, but other nodes are back. Nothing has changed for other nodes yet.
     pub(crate) async fn still_alone(&self) -> Result<(), Error> {
         let Some(SignedRecoveryGrant { mandate, .. }) = self.service.ledger.recovery_grant() else { return Ok(()) };
-        self.service.book_holds_its_head(&self.service.ledger.view())?;
+        self.audit.book_holds_its_head(&self.service.ledger.view())?;
         if mandate.is_rehearsal() {
             return self.is_apart(mandate.lineage).await;
         }
@@ -482,7 +482,7 @@ impl Unsealer {
         if !self.service.ledger.trusted() {
             return Err(UnavailableReason::Unproven.into());
         }
-        self.service.book_holds_its_head(&self.service.ledger.view())
+        self.audit.book_holds_its_head(&self.service.ledger.view())
     }
 
     /// Begins the generation of this node's recovery grant, if it has one, with the opened root key. No request is served before. All

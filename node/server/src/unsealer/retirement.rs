@@ -35,6 +35,6 @@ impl Unsealer {
             decide::retire_member(txn_ctx, permit, node, next, stamp, drbg)
         });
         let (epoch, sequence) = retired.await?;
-        Ok(Retired { epoch, unconfirmed: self.service.unconfirmed().await, sequence })
+        Ok(Retired { epoch, unconfirmed: self.membership.unconfirmed().await, sequence })
     }
 }

@@ -1,7 +1,7 @@
 //! Audit records, and searches for them.
 
 use super::{Parsed, named, timestamp, wanted};
-use crate::service::{NamedRecord, SearchRequest, Searched, TailRequest, about_key};
+use crate::audit::{NamedRecord, SearchRequest, Searched, TailRequest, about_key};
 use claviger_core::audit::{Position, RecordFilter, ResourceTag};
 use claviger_core::codec::Canonical;
 use claviger_core::name::{Digest, Identity};

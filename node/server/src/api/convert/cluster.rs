@@ -1,7 +1,8 @@
 //! The cluster's status, its members and snapshots.
 
 use super::{Parsed, stamp, wanted};
-use crate::service::{ClusterView, NodeView, RequestStamp};
+use crate::membership::ClusterView;
+use crate::service::{NodeView, RequestStamp};
 use crate::unsealer::Retired;
 use bytes::Bytes;
 use claviger_core::crypto::sha256;

@@ -104,7 +104,7 @@ fn old_pages_are_removed_and_the_audit_log_says_how_many() {
     simulate(async {
         let day = Duration::from_secs(86_400);
         let test_node = TestNode::found_with(NodeConfig { audit_kept: Some(day), ..config() }).await;
-        let removes = || test_node.node.service().remove_old_pages();
+        let removes = || test_node.node.audit.remove_old_pages();
         test_node.encrypt("a", b"old").await;
         assert_eq!(removes().await, Ok(None), "nothing is old yet");
         let mut removed = 0;

@@ -331,7 +331,7 @@ fn a_rehearsal_opens_a_copy_that_tells_no_node_anything_and_ends_when_it_reaches
         assert!(wanted(node.service().save_snapshot(&ctx, ()).await.map(drop)).contains("save the real cluster"));
         let ctx = node.service().ctx(Some(&cluster.admin.der), Operation::CreateJoinTicket);
         let req = decide::JoinTicketRequest { node: NodeId(10), good_for_ms: 60_000 };
-        let ticket = node.service().create_join_ticket(&ctx, (req, None)).await;
+        let ticket = node.membership().create_join_ticket(&ctx, (req, None)).await;
         assert!(wanted(ticket).contains("takes no changes"));
         cluster.cut(&[]);
         assert!(node.ended().await.why.contains("has reached the real cluster"));

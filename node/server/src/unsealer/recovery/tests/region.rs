@@ -37,7 +37,7 @@ async fn followed() -> TestCluster {
         let ctx = node.service().ctx(Some(&cluster.admin.der), Operation::SetMemberRole);
         let req = || (MemberRoleRequest::one(NodeId(n), Role::Learner, None), None);
         let until = runtime::now() + HEARD_WITHIN;
-        while let Err(why) = node.service().set_member_role(&ctx, req()).await {
+        while let Err(why) = node.membership().set_member_role(&ctx, req()).await {
             assert!(why == UnavailableReason::Moving.into() && until.remaining() > Duration::ZERO, "{why:?}");
             runtime::sleep(Duration::from_secs(1)).await;
         }

@@ -1,7 +1,8 @@
 //! A new node joins: it shows its join ticket to a member, which adds it to the member list.
 
-use super::{ReadOptions, Service};
+use super::Membership;
 use crate::peers::{self, ANSWER_WAIT};
+use crate::service::ReadOptions;
 use bytes::Bytes;
 use claviger_core::audit::{AuditRecord, OutcomeWord};
 use claviger_core::codec::Writer;
@@ -32,11 +33,11 @@ const NO_TICKET: &str = "this join ticket was used, was revoked, or has expired;
 /// How often a join is decided again if the member list is changed at the same time.
 const ATTEMPTS_MAX: usize = 8;
 
-impl Service {
+impl Membership {
     /// Joins the cluster of the ticket, and retries until that succeeds. Returns at once if the node belongs to a cluster already.
     pub(crate) async fn join(&self, ticket: &Ticket) {
         let mut told = BTreeMap::new();
-        while self.ledger.lineage().is_none() {
+        while self.service.ledger.lineage().is_none() {
             for seed in &ticket.seeds {
                 match self.join_at(ticket, seed).await {
                     Ok(()) => {
@@ -63,15 +64,15 @@ impl Service {
     /// config again.
     async fn join_at(&self, ticket: &Ticket, seed: &Seed) -> Result<(), String> {
         let met = self.meet(ticket, seed).await?;
-        if !has(&met, &self.own_line()) {
+        if !has(&met, &self.service.own_line()) {
             self.show(ticket, seed, &met).await?;
         }
         let met = self.meet(ticket, seed).await?;
-        self.ledger.join(met).await.map(drop).map_err(|why| why.to_string())
+        self.service.ledger.join(met).await.map(drop).map_err(|why| why.to_string())
     }
 
     async fn meet(&self, ticket: &Ticket, seed: &Seed) -> Result<Met, String> {
-        self.ledger.meet(&seed.address, ticket.lineage).await.map_err(|why| why.to_string())
+        self.service.ledger.meet(&seed.address, ticket.lineage).await.map_err(|why| why.to_string())
     }
 
     /// Shows the ticket's secret only to a node that is in the cluster's own member list.
@@ -80,40 +81,41 @@ impl Service {
         if member.is_none_or(|m| m.key != seed.key || m.role == Role::Retired) {
             return Err("it is not a member any more".into());
         }
-        let asked = self.env.network.call(&seed.address, nothing(ticket.lineage), ANSWER_WAIT).await;
+        let asked = self.service.env.network.call(&seed.address, nothing(ticket.lineage), ANSWER_WAIT).await;
         let there = asked.map_err(|why| why.to_string())?.from;
         if there.key != seed.key || there.claims != seed.node {
             return Err("another node listens there".into());
         }
         let frame = Frame { kind: FrameKind::Join, body: self.request(ticket).encode_to_vec().into() };
-        let answer = self.env.network.call(&seed.address, frame, ANSWER_WAIT).await;
+        let answer = self.service.env.network.call(&seed.address, frame, ANSWER_WAIT).await;
         answer.map(drop).map_err(|why| why.to_string())
     }
 
     fn request(&self, ticket: &Ticket) -> peer::JoinRequest {
-        let line = self.own_line();
-        let signature = crypto::sign(&self.config.identity, &signed_bytes(&ticket.digest(), &line));
+        let line = self.service.own_line();
+        let signature = crypto::sign(&self.service.config.identity, &signed_bytes(&ticket.digest(), &line));
         peer::JoinRequest {
             lineage: ticket.lineage.0.to_vec().into(),
             ticket: ticket.to_show().into(),
             node: line.node.0,
             disk: line.disk.0.to_vec().into(),
             signature: signature.0.to_vec().into(),
-            feature_level: self.config.feature_level.0,
+            feature_level: self.service.config.feature_level.0,
         }
     }
 
     /// Handles the request of a node that shows a ticket.
     pub(crate) async fn handle_join(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, String> {
         let asked = peers::read::<peer::JoinRequest>(body)?;
-        if self.ledger.lineage().is_none_or(|lineage| asked.lineage[..] != lineage.0) {
+        if self.service.ledger.lineage().is_none_or(|lineage| asked.lineage[..] != lineage.0) {
             return Err("this node belongs to another cluster, or to none".into());
         }
-        if self.ledger.has_left(&from.key) {
+        if self.service.ledger.has_left(&from.key) {
             // Not recorded: the node still has a valid certificate, and could fill the audit log.
             return Err("this node's key has left the cluster for ever".into());
         }
-        let (level, reads) = (FeatureLevel::of(&self.ledger.view()), FeatureLevel::reported(asked.feature_level));
+        let (level, reads) =
+            (FeatureLevel::of(&self.service.ledger.view()), FeatureLevel::reported(asked.feature_level));
         if reads < level {
             return Err(format!(
                 "the cluster has feature level {level}, and the release on the joining node reads levels up to {reads}: install the \
@@ -134,14 +136,14 @@ impl Service {
     async fn let_in(&self, secret: &Secret32, line: &Member) -> Result<Option<Identity>, Error> {
         for _ in 0..ATTEMPTS_MAX {
             let joining = {
-                let reading = self.reading(ReadOptions::default()).await?;
-                let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.env.clock.now());
-                decide::join(&txn_ctx, secret, line, &mut entropy::drbg(&*self.env.entropy))?
+                let reading = self.service.reading(ReadOptions::default()).await?;
+                let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.service.env.clock.now());
+                decide::join(&txn_ctx, secret, line, &mut entropy::drbg(&*self.service.env.entropy))?
             };
             match joining {
                 Joining::Joined => return Ok(None),
                 Joining::Joins(txn, record) => {
-                    if self.bookkeeping(*txn).await? {
+                    if self.service.bookkeeping(*txn).await? {
                         return Ok(Some(record.by));
                     }
                     // Another change of the member list came first: decide again.
@@ -154,9 +156,9 @@ impl Service {
     /// Records a join as a change of the member's role by the administrator that created the ticket.
     fn page_join(&self, let_in: &Result<Option<Identity>, Error>) -> Result<(), String> {
         let caller = let_in.as_ref().ok().cloned().flatten();
-        let page = AuditRecord::bare(self.config.node, self.env.clock.now(), OutcomeWord::of(let_in));
+        let page = AuditRecord::bare(self.service.config.node, self.service.env.clock.now(), OutcomeWord::of(let_in));
         let page = AuditRecord { caller, operation: Some(Operation::SetMemberRole), ..page };
-        self.audit_log.write(page).map_err(|_| Error::from(UnavailableReason::AuditLogFull).to_string())
+        self.service.audit_log.write(page).map_err(|_| Error::from(UnavailableReason::AuditLogFull).to_string())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Removes audit records that are older than the configured `keep_days`. Only whole files are removed, and a record in the audit log says
 //! how many records are gone.
 
-use super::Service;
+use super::AuditManager;
 use claviger_core::audit::{AuditRecord, OutcomeWord, SignedHead};
 use claviger_core::codec::Canonical;
 use claviger_core::error::{Error, InternalError, UnavailableReason};
@@ -15,36 +15,40 @@ const FILE_SPAN_MAX: Duration = Duration::from_secs(86_400);
 /// Longest wait until a head in the ledger covers the record. After that, the removal is tried again later.
 const COVERED_WITHIN: Duration = Duration::from_secs(60);
 
-impl Service {
+impl AuditManager {
     /// Removes the files whose records are all older than `[audit] keep_days`. Returns how many records are gone in total, if any were
     /// removed now.
     pub(crate) async fn remove_old_pages(&self) -> Result<Option<u64>, Error> {
-        let Some(kept) = self.config.audit_kept else { return Ok(None) };
-        let key = &self.config.identity;
+        let Some(kept) = self.service.config.audit_kept else { return Ok(None) };
+        let key = &self.service.config.identity;
         // By the slower of this node's clock and cluster time, so that a wrong clock cannot remove young records.
-        let now = self.env.clock.now().min(self.ledger.view().revision().cluster_time);
+        let now = self.service.env.clock.now().min(self.service.ledger.view().revision().cluster_time);
         let before = |age: Duration| UnixMs(now.0.saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX)));
         let failed = |why| {
             tracing::warn!(%why, "old files of the audit book could not be removed");
             Error::from(UnavailableReason::AuditLogFull)
         };
-        self.audit_log.begin_file_after(before(kept.min(FILE_SPAN_MAX)), key).map_err(failed)?;
+        self.service.audit_log.begin_file_after(before(kept.min(FILE_SPAN_MAX)), key).map_err(failed)?;
         // When the node opens again, it must find the record that the head in the ledger names.
         let head = self.head_in_ledger()?;
-        let Some(old) = self.audit_log.old_files(before(kept), head, key).map_err(failed)? else { return Ok(None) };
+        let Some(old) = self.service.audit_log.old_files(before(kept), head, key).map_err(failed)? else {
+            return Ok(None);
+        };
         let outcome = OutcomeWord::Removed;
-        let told =
-            AuditRecord { count: old.last_page, ..AuditRecord::bare(self.config.node, self.env.clock.now(), outcome) };
-        self.audit_log.write(told).map_err(failed)?;
-        self.covered(self.audit_log.position().next - 1).await?;
-        self.audit_log.remove(&old).map_err(failed)?;
+        let told = AuditRecord {
+            count: old.last_page,
+            ..AuditRecord::bare(self.service.config.node, self.service.env.clock.now(), outcome)
+        };
+        self.service.audit_log.write(told).map_err(failed)?;
+        self.covered(self.service.audit_log.position().next - 1).await?;
+        self.service.audit_log.remove(&old).map_err(failed)?;
         tracing::info!(pages = old.last_page, "the oldest records of the audit book were removed, as `keep_days` says");
         Ok(Some(old.last_page))
     }
 
     /// Waits until a signed head of this node's audit log in the ledger covers the record. Without one, the record could be forged.
     async fn covered(&self, page: u64) -> Result<(), Error> {
-        let mut revision = self.ledger.subscribe();
+        let mut revision = self.service.ledger.subscribe();
         let covered = async {
             while self.head_in_ledger()? < page {
                 revision.changed().await.map_err(|_| UnavailableReason::Stopping)?;
@@ -56,8 +60,8 @@ impl Service {
 
     /// The number of the record in the newest head of this node's audit log in the ledger; 0 if there is none.
     fn head_in_ledger(&self) -> Result<u64, Error> {
-        let place = RecordKey::numbered(Table::AuditHead, self.config.node.0);
-        let Some(record) = self.ledger.view().record(&place) else { return Ok(0) };
+        let place = RecordKey::numbered(Table::AuditHead, self.service.config.node.0);
+        let Some(record) = self.service.ledger.view().record(&place) else { return Ok(0) };
         let head = SignedHead::from_bytes(&record.value).map_err(|_| InternalError("an audit head cannot be read"))?;
         Ok(head.head.number)
     }

@@ -1,11 +1,12 @@
 //! Searches this node's audit log, and adds the names that the records hold only as tags. A caller that may read the log may also list keys
 //! and roles, so the names disclose nothing new.
 
-use super::{ReadOptions, RequestContext, Service, Tail};
+use super::{AuditManager, Tail};
 use crate::audit::{FoundRecords, SearchPlace, TagNames};
+use crate::service::{Admitted, ReadOptions, RequestContext};
 use claviger_core::audit::{AuditRecord, RecordFilter, ResourceTag, subject};
 use claviger_core::decide::{self, Named};
-use claviger_core::error::{Error, InternalError, InvalidRequest};
+use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::keyring::Keyring;
 use claviger_core::name::{KeyName, NodeId};
 use claviger_core::policy::action::TailAudit;
@@ -62,13 +63,13 @@ pub(crate) fn about_key(key: &KeyName) -> Vec<String> {
     [vec![name], rights].concat()
 }
 
-impl Service {
+impl AuditManager {
     pub(super) async fn search_audit(&self, ctx: &RequestContext, req: SearchRequest) -> Result<Tail, Error> {
         let place = self.search_place(ctx).await?;
-        let (_admitted, reading) = self.long_call(ctx, ReadOptions::default()).await?;
-        drop(self.permit::<TailAudit>(ctx.caller()?, Cluster, &reading)?);
+        let (_admitted, reading) = self.service.long_call(ctx, ReadOptions::default()).await?;
+        drop(self.service.permit::<TailAudit>(ctx.caller()?, Cluster, &reading)?);
         drop(reading);
-        if req.place.is_some_and(|place| !place.is_of(self.config.node)) {
+        if req.place.is_some_and(|place| !place.is_of(self.service.config.node)) {
             return Err(InvalidRequest::BadRequest("the page token of this node's answer before").into());
         }
         let tags = match req.about.is_empty() {
@@ -76,46 +77,55 @@ impl Service {
             false => Some(self.tags_of(&req.about)?),
         };
         let filter = RecordFilter { tags, ..req.filter };
-        let found = self.audit_log.search(&filter, req.place, &self.config.identity).await.map_err(|why| {
-            tracing::error!(%why, "the audit log cannot be searched");
-            InternalError("the audit log cannot be read back")
-        })?;
+        let found =
+            self.service.audit_log.search(&filter, req.place, &self.service.config.identity).await.map_err(|why| {
+                tracing::error!(%why, "the audit log cannot be searched");
+                InternalError("the audit log cannot be read back")
+            })?;
         let FoundRecords { records, looked_at, next } = found;
         let pages = self.with_names(records.into_iter().map(Arc::new).collect()).await?.into();
         // The search may have taken long. The caller gets the names only if it may still read the log.
-        ctx.rests_on(&self.admitted::<TailAudit>(ctx).await?);
-        let searched = Some(Searched { node: self.config.node, looked_at, next });
+        ctx.rests_on(&self.service.admitted::<TailAudit>(ctx).await?);
+        let searched = Some(Searched { node: self.service.config.node, looked_at, next });
         Ok(Tail { pages, next: 0, follow: None, reader: ctx.caller()?.clone(), searched, _place: Some(place) })
+    }
+
+    /// Waits until the caller has few search answers left to read.
+    async fn search_place(&self, ctx: &RequestContext) -> Result<Admitted, Error> {
+        let entering = self.searches.enter(*ctx.caller()?.key_hash());
+        Ok(runtime::timeout(self.service.config.request_wait, entering)
+            .await
+            .map_err(|_| UnavailableReason::Overloaded)??)
     }
 
     /// The tags of these texts, by every audit key.
     fn tags_of(&self, texts: &[String]) -> Result<BTreeSet<ResourceTag>, Error> {
-        let opened = self.seal.opened()?;
+        let opened = self.service.seal.opened()?;
         let keys: BTreeSet<u32> = opened.keyring.audit_keys().collect();
         Ok(texts.iter().flat_map(|text| tags(&opened.keyring, &keys, text)).collect())
     }
 
     /// Adds only the names that this node has used recently.
     pub(super) fn with_late_names(&self, records: Vec<Arc<AuditRecord>>) -> Result<Vec<NamedRecord>, Error> {
-        let names = self.seal.opened()?.tags.names(&Unnamed::of(&records).tags);
+        let names = self.service.seal.opened()?.tags.names(&Unnamed::of(&records).tags);
         Ok(named(records, &names))
     }
 
     /// Adds all names that the cluster knows.
     pub(super) async fn with_names(&self, records: Vec<Arc<AuditRecord>>) -> Result<Vec<NamedRecord>, Error> {
         let mut left = Unnamed::of(&records);
-        let mut names = self.seal.opened()?.tags.names(&left.tags);
+        let mut names = self.service.seal.opened()?.tags.names(&left.tags);
         names.keys().for_each(|tag| _ = left.tags.remove(tag));
-        let nodes = self.ledger.roster().map_or_else(Vec::new, |roster| roster.members);
+        let nodes = self.service.ledger.roster().map_or_else(Vec::new, |roster| roster.members);
         let mut after = None;
         while !left.tags.is_empty() {
             let next = {
-                let (opened, view) = (self.seal.opened()?, self.ledger.view());
+                let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
                 if after.is_none() {
                     let nodes = nodes.iter().map(|member| subject::node(member.node));
                     subject::roles().chain(nodes).for_each(|text| left.try_name(&opened.keyring, text, &mut names));
                 }
-                let (some, next) = decide::names(&opened.txn_ctx(&view, self.env.clock.now()), after)?;
+                let (some, next) = decide::names(&opened.txn_ctx(&view, self.service.env.clock.now()), after)?;
                 some.iter().for_each(|one| left.try_all(&opened.keyring, one, &mut names));
                 next
             };

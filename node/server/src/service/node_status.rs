@@ -1,29 +1,23 @@
-//! The cluster's status, as an operator sees it, and leader transfer.
+//! The status that nodes report to each other.
 
-use super::{RequestContext, Service};
+use super::Service;
 use crate::peers::STATUS;
 use claviger_core::codec::Canonical;
-use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
-use claviger_core::feature_level::FeatureLevel;
+use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::member_list::{Custodians, Member, Role};
+use claviger_core::name::{NodeId, Segment};
+use claviger_core::policy::SealView;
 use claviger_core::record::{RecordKey, Table, View};
-
-use claviger_core::name::{Lineage, NodeId, Segment};
-use claviger_core::policy::action::{GetClusterStatus, TransferLeader};
-use claviger_core::policy::{Cluster, SealView};
 use claviger_env::network::{CallFailed, FrameKind};
-use claviger_env::runtime;
-use claviger_ledger::{LedgerView, RaftRole, Status};
+use claviger_ledger::{LedgerView, RaftRole};
 use claviger_proto::peer::v1 as peer;
 use futures_util::future::join_all;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Longest wait for the status of another node.
 const STATUS_WAIT: Duration = Duration::from_secs(1);
 /// Longest wait for other nodes to confirm that they have the same state.
 const VOUCH_WAIT: Duration = Duration::from_secs(2);
-const TRANSFER_WAIT: Duration = Duration::from_secs(5);
 
 /// The status of one node, as it reports itself, or as unreachable.
 #[derive(Clone, Debug)]
@@ -56,21 +50,6 @@ impl NodeView {
     }
 }
 
-/// The cluster, as seen by the node that is asked.
-pub struct ClusterView {
-    pub lineage: Option<Lineage>,
-    /// Raft's status on the node that is asked.
-    pub own: Status,
-    /// All members, including retired ones; before the cluster is initialized, all configured nodes.
-    pub nodes: Vec<NodeView>,
-    /// The epoch of the newest member list; 0 before the cluster is initialized.
-    pub roster_epoch: u64,
-    /// Which replicated formats the nodes may write.
-    pub feature_level: FeatureLevel,
-    /// False for callers without any role: they see no addresses, process ids, disks and key hashes.
-    pub shows_hosts: bool,
-}
-
 impl Service {
     pub(crate) fn custodians(&self, view: &LedgerView) -> Option<Custodians> {
         let record = view.record(&RecordKey::only(Table::Custodians))?;
@@ -87,35 +66,6 @@ impl Service {
     /// opened with it.
     pub(crate) async fn believed(&self) -> Result<(), Error> {
         if self.ledger.vouch(VOUCH_WAIT).await { Ok(()) } else { Err(UnavailableReason::Unproven.into()) }
-    }
-
-    /// Asks every node now. Needs no quorum.
-    pub async fn get_cluster_status(&self, ctx: &RequestContext, (): ()) -> Result<ClusterView, Error> {
-        let view = self.ledger.view();
-        let opened = self.seal.opened().ok();
-        let standing = self.authorizer.standing(ctx.caller()?, &view, opened.as_deref())?;
-        let _leave = standing.authorise::<GetClusterStatus>(Cluster)?;
-        drop(opened);
-        let asking = self.statuses.enter(*ctx.caller()?.key_hash());
-        let _asking =
-            runtime::timeout(self.config.request_wait, asking).await.map_err(|_| UnavailableReason::Overloaded)??;
-        let roster = self.ledger.roster();
-        let lines = roster.iter().flat_map(|roster| &roster.members).map(|line| line.node);
-        let mut all: BTreeSet<NodeId> = lines.collect();
-        if roster.is_none() {
-            all.extend(self.config.addresses.keys());
-        }
-        let nodes = join_all(all.into_iter().map(|node| self.look_at(node))).await;
-        let roster_epoch = roster.map_or(0, |roster| roster.epoch);
-        let feature_level = FeatureLevel::of(&view);
-        Ok(ClusterView {
-            lineage: self.ledger.lineage(),
-            own: self.ledger.status(),
-            nodes,
-            roster_epoch,
-            feature_level,
-            shows_hosts: standing.has_a_role(),
-        })
     }
 
     pub(crate) async fn look_at(&self, node: NodeId) -> NodeView {
@@ -170,17 +120,6 @@ impl Service {
             feature_level: self.config.feature_level.0,
             clock_ms: self.env.clock.now().0,
         }
-    }
-
-    pub async fn transfer_leader(&self, ctx: &RequestContext, (): ()) -> Result<(), Error> {
-        drop(self.admitted::<TransferLeader>(ctx).await?);
-        if self.ledger.status().role != RaftRole::Leader {
-            return Err(InvalidRequest::Unmet(
-                "this node does not lead: ask the leader, which the cluster status names",
-            )
-            .into());
-        }
-        self.ledger.transfer_leader(TRANSFER_WAIT).await.map_err(super::unavailable)
     }
 }
 

@@ -1,8 +1,7 @@
 //! Limits the audit records that a certificate can cause by calls that are refused or need no right: otherwise any holder of a certificate
 //! could fill the disk. Above the limit, similar calls share one record a second, and their answers wait for it.
 
-use super::Service;
-use crate::audit::AuditLogFailed;
+use super::{AuditLog, AuditLogFailed};
 use claviger_core::audit::{AuditRecord, OutcomeWord};
 use claviger_core::name::KeyHash;
 use claviger_core::policy::{Rule, Who};
@@ -39,30 +38,30 @@ impl RecordAllowance {
     }
 }
 
-impl Service {
+impl AuditLog {
     /// Writes the audit records of one caller's requests. The answers may be sent when this completes.
-    pub(crate) async fn write_down(&self, mut records: Vec<AuditRecord>) -> Result<(), AuditLogFailed> {
-        match self.is_flood(&mut records) {
-            true => self.audit_log.write_with_next_second(records).await,
-            false => self.audit_log.write_together(records).await,
+    pub(crate) async fn write_down(&self, mut records: Vec<AuditRecord>, now: Duration) -> Result<(), AuditLogFailed> {
+        match self.is_flood(&mut records, now) {
+            true => self.write_with_next_second(records).await,
+            false => self.write_together(records).await,
         }
     }
 
     /// Writes the audit records of requests without an answer, because the caller is gone.
-    pub(crate) fn write_down_late(&self, mut records: Vec<AuditRecord>) {
+    pub(crate) fn write_down_late(&self, mut records: Vec<AuditRecord>, now: Duration) {
         // If the audit log cannot be written, it keeps the records and refuses the next call.
-        match self.is_flood(&mut records) {
-            true => drop(self.audit_log.write_with_next_second(records)),
-            false => _ = self.audit_log.write_all(records),
+        match self.is_flood(&mut records, now) {
+            true => drop(self.write_with_next_second(records)),
+            false => _ = self.write_all(records),
         }
     }
 
     /// True if the caller's allowance is used up. Then removes keys and revisions from the records, so that they can be merged.
-    pub(crate) fn is_flood(&self, records: &mut [AuditRecord]) -> bool {
+    pub(crate) fn is_flood(&self, records: &mut [AuditRecord], now: Duration) -> bool {
         let Some(who) = records.first().map(|record| record.key_hash) else { return false };
         let mut cheap: Vec<&mut AuditRecord> = records.iter_mut().filter(|record| is_cheap(record)).collect();
         let count = u32::try_from(cheap.len()).unwrap_or(u32::MAX);
-        if count == 0 || self.allowance.take(who, count, self.now()) {
+        if count == 0 || self.allowance.take(who, count, now) {
             return false;
         }
         for record in &mut cheap {

@@ -1,7 +1,8 @@
 //! Changes the member list: join tickets and roles. Raft's membership follows on its own, and is shown in the cluster status.
 
-use super::change::{Replay, RequestStamp};
-use super::{RequestContext, Service};
+use super::Membership;
+use crate::service::RequestContext;
+use crate::service::change::{Replay, RequestStamp};
 use claviger_core::audit::subject;
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, JoinTicketRequest, MemberRoleRequest, TicketGiven};
@@ -35,7 +36,7 @@ impl Replay for TicketGiven {
     }
 }
 
-impl Service {
+impl Membership {
     /// Creates a ticket with which one node may join as a learner, under the given node number.
     pub async fn create_join_ticket(
         &self,
@@ -44,22 +45,23 @@ impl Service {
     ) -> Result<(Ticket, u64), Error> {
         ctx.concerns(subject::node(req.node));
         let (given, sequence) = self
+            .service
             .change::<CreateJoinTicket, _>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
                 decide::create_join_ticket(txn_ctx, permit, &req, stamp, drbg)
             })
             .await?;
-        let lineage = self.ledger.lineage().ok_or(UnavailableReason::NotInitialized)?;
-        let (cluster, region) = (self.config.cluster.clone(), self.config.region.clone());
+        let lineage = self.service.ledger.lineage().ok_or(UnavailableReason::NotInitialized)?;
+        let (cluster, region) = (self.service.config.cluster.clone(), self.service.config.region.clone());
         let (secret, expires, seeds) = (given.secret()?, given.expires, self.seeds());
         Ok((Ticket { cluster, region, lineage, node: req.node, expires, seeds, secret }, sequence))
     }
 
     /// The voters that a joining node may contact.
     fn seeds(&self) -> Vec<Seed> {
-        let roster = self.ledger.roster();
+        let roster = self.service.ledger.roster();
         let voters = roster.iter().flat_map(|roster| &roster.members).filter(|m| m.role == Role::Voter);
         let seed = |m: &claviger_core::member_list::Member| {
-            Some(Seed { node: m.node, key: m.key, address: self.ledger.address(m.node)? })
+            Some(Seed { node: m.node, key: m.key, address: self.service.ledger.address(m.node)? })
         };
         voters.filter_map(seed).collect()
     }
@@ -74,25 +76,26 @@ impl Service {
         nodes.next().into_iter().for_each(|first| ctx.concerns(first));
         ctx.changes(nodes.collect());
         // Authorise first: only an administrator may cause the nodes to be probed.
-        drop(self.admitted::<SetMemberRole>(ctx).await?);
+        drop(self.service.admitted::<SetMemberRole>(ctx).await?);
         let seen = self.leaves_a_majority(&req).await?;
-        self.change::<SetMemberRole, _>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-            decide::set_member_role(txn_ctx, permit, (&req, seen), stamp, drbg)
-        })
-        .await
+        self.service
+            .change::<SetMemberRole, _>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
+                decide::set_member_role(txn_ctx, permit, (&req, seen), stamp, drbg)
+            })
+            .await
     }
 
     /// Refuses a change after which less than a majority of voters would be reachable, or would answer in time for heartbeats: the cluster
     /// would stop. Retries for a few seconds, because a node that has just joined may not have announced its address yet. Returns the epoch
     /// of the member list that was checked.
     async fn leaves_a_majority(&self, req: &MemberRoleRequest) -> Result<u64, Error> {
-        let roster = self.ledger.roster().ok_or(UnavailableReason::NotInitialized)?;
+        let roster = self.service.ledger.roster().ok_or(UnavailableReason::NotInitialized)?;
         let (voters, deadline) = (after(&roster, req), runtime::now() + REACH_WAIT);
         loop {
             let took: Vec<Duration> =
                 join_all(voters.iter().map(|node| self.answers_after(*node))).await.into_iter().flatten().collect();
             let is_majority = |count: usize| voters.is_empty() || count > voters.len() / 2;
-            let in_time = took.iter().filter(|took| **took <= self.ledger.heartbeat()).count();
+            let in_time = took.iter().filter(|took| **took <= self.service.ledger.heartbeat()).count();
             if is_majority(in_time) {
                 return Ok(roster.epoch);
             }
@@ -106,18 +109,18 @@ impl Service {
     /// How long the node takes to report its status; none if it does not answer or cannot take part.
     async fn answers_after(&self, node: NodeId) -> Option<Duration> {
         let asked = runtime::now();
-        let seen = self.look_at(node).await;
+        let seen = self.service.look_at(node).await;
         seen.takes_part().then(|| runtime::now().since(asked))
     }
 
     /// Members that still do not know this node's newest cluster config after a few seconds.
     pub(crate) async fn unconfirmed(&self) -> Vec<NodeId> {
-        let links = self.ledger.status().links;
-        let present = self.ledger.roster().map(|roster| roster.present()).unwrap_or_default();
+        let links = self.service.ledger.status().links;
+        let present = self.service.ledger.roster().map(|roster| roster.present()).unwrap_or_default();
         let deadline = runtime::now() + CONFIRM_WAIT;
-        let mut left: BTreeSet<NodeId> = present.into_iter().filter(|node| *node != self.config.node).collect();
+        let mut left: BTreeSet<NodeId> = present.into_iter().filter(|node| *node != self.service.config.node).collect();
         loop {
-            let asked = join_all(left.iter().map(|node| self.look_at(*node))).await;
+            let asked = join_all(left.iter().map(|node| self.service.look_at(*node))).await;
             let knows = asked.iter().filter(|node| node.said.as_ref().is_some_and(|said| said.links >= links));
             let knows: BTreeSet<NodeId> = knows.map(|node| node.node).collect();
             left.retain(|node| !knows.contains(node));

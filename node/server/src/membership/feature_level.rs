@@ -1,32 +1,37 @@
 //! Raises the cluster's feature level once all members support the next one.
 
-use super::{NodeView, Service};
+use super::Membership;
+use crate::service::NodeView;
 use claviger_core::decide;
 use claviger_core::error::Error;
 use claviger_core::feature_level::FeatureLevel;
 use claviger_env::entropy;
 use futures_util::future::join_all;
 
-impl Service {
+impl Membership {
     /// Asks every member now, and raises the cluster's feature level to the highest that all support. Every open node does this, because
     /// the leader may be sealed; one of the concurrent changes is accepted.
     pub(crate) async fn raise_feature_level(&self) -> Result<(), Error> {
-        let level = FeatureLevel::of(&self.ledger.view());
-        let Some(roster) = self.ledger.roster().filter(|_| self.seal.is_open() && level < self.config.feature_level)
+        let level = FeatureLevel::of(&self.service.ledger.view());
+        let Some(roster) = self
+            .service
+            .ledger
+            .roster()
+            .filter(|_| self.service.seal.is_open() && level < self.service.config.feature_level)
         else {
             return Ok(());
         };
-        let members = join_all(roster.present().into_iter().map(|node| self.look_at(node))).await;
+        let members = join_all(roster.present().into_iter().map(|node| self.service.look_at(node))).await;
         let read = |node: NodeView| node.said.map(|said| FeatureLevel::reported(said.feature_level));
         let all: Option<Vec<_>> = members.into_iter().map(read).collect();
         let Some(to) = all.and_then(|all| all.into_iter().min()) else { return Ok(()) };
         let txn = {
-            let (opened, view) = (self.seal.opened()?, self.ledger.view());
-            let txn_ctx = opened.txn_ctx(&view, self.env.clock.now());
-            decide::raise_feature_level(&txn_ctx, to, roster.epoch, &mut entropy::drbg(&*self.env.entropy))?
+            let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
+            let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
+            decide::raise_feature_level(&txn_ctx, to, roster.epoch, &mut entropy::drbg(&*self.service.env.entropy))?
         };
         if let Some(txn) = txn
-            && self.bookkeeping(txn).await?
+            && self.service.bookkeeping(txn).await?
         {
             tracing::info!(level = to.0, "every member supports the next feature level: the cluster uses it now");
         }

@@ -1,0 +1,106 @@
+//! The periodic tasks of the audit log.
+
+use super::{AuditManager, Closed};
+use crate::node::task;
+use crate::service::Service;
+use claviger_env::runtime;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Longest time until an audit record is durable.
+const SYNC_EVERY: Duration = Duration::from_millis(100);
+/// How often a new head of the audit log is stored in the ledger, if there are new records.
+const HEAD_EVERY: Duration = Duration::from_secs(1);
+/// How often merged records are written, a failed audit log is tried again, and its file is checked.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often old audit records are removed.
+const REMOVE_EVERY: Duration = Duration::from_secs(3_600);
+
+impl AuditManager {
+    /// Each task ends when the node is dropped.
+    pub(crate) fn start(self: &Arc<Self>) {
+        let service = &self.service;
+        task(sync_book(Arc::downgrade(service)));
+        task(look_after_book(Arc::downgrade(service)));
+        task(sign_book(Arc::downgrade(self)));
+        if service.config.audit_kept.is_some() {
+            task(remove_old_pages(Arc::downgrade(self)));
+        }
+    }
+}
+
+async fn sync_book(service: Weak<Service>) {
+    loop {
+        runtime::sleep(SYNC_EVERY).await;
+        let Some(service) = service.upgrade() else { return };
+        if service.audit_log.dirty() {
+            // The audit log keeps the error, and refuses further records.
+            let _ = service.audit_log.sync().await;
+        }
+    }
+}
+
+/// Writes what waits: merged records, records for which the disk had no room, and the whole file if it was removed.
+async fn look_after_book(service: Weak<Service>) {
+    let mut told = None;
+    loop {
+        runtime::sleep(LOOK_EVERY).await;
+        let Some(service) = service.upgrade() else { return };
+        service.audit_log.write_floods();
+        let written = service.audit_log.write_again();
+        written.into_iter().for_each(|txn| service.audit_log.closed.lock().add(Closed::In(txn)));
+        if service.audit_log.failed() {
+            continue;
+        }
+        let found = service.audit_log.restore_if_removed();
+        match &found {
+            Ok(None) => {}
+            Ok(Some(file)) => tracing::error!(
+                file,
+                "a file of the audit book was removed while this node writes it: it is written again, whole; find out what \
+                 removes files there, and keep it out of the data folder"
+            ),
+            Err(_) if told == found.as_ref().err().cloned() => {}
+            Err((file, why)) => tracing::error!(
+                file,
+                %why,
+                "a file of the audit book was replaced or changed while this node writes it: keep a copy of the folder, and find \
+                 out what changes files there; if another file has its name, move that away while this node runs: it then \
+                 writes its own again"
+            ),
+        }
+        told = found.err();
+    }
+}
+
+/// Signs the first record after a pause at once, so that a young log can be verified, and later ones together.
+async fn sign_book(audit: Weak<AuditManager>) {
+    let Some(mut newest) = audit.upgrade().map(|audit| audit.service.audit_log.follow()) else { return };
+    loop {
+        newest.borrow_and_update();
+        let Some(running) = audit.upgrade() else { return };
+        let is_open = running.service.seal.is_open();
+        let signed = running.sign_head().await;
+        if let Err(why) = &signed {
+            tracing::debug!(%why, "the audit head waits");
+        }
+        drop(running);
+        // A sealed node signs nothing, and its opening writes a record.
+        if is_open {
+            runtime::sleep(HEAD_EVERY).await;
+        }
+        if signed.is_ok() && newest.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn remove_old_pages(audit: Weak<AuditManager>) {
+    loop {
+        runtime::sleep(REMOVE_EVERY).await;
+        let Some(audit) = audit.upgrade() else { return };
+        if let Err(why) = audit.remove_old_pages().await {
+            tracing::debug!(%why, "old pages of the audit book wait");
+        }
+    }
+}

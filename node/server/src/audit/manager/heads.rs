@@ -1,0 +1,149 @@
+//! Signs the audit log into the ledger, and closes the records that a crash left open.
+
+use super::AuditManager;
+use claviger_core::audit::{AuditRecord, OutcomeWord, SignedHead};
+use claviger_core::codec::Canonical;
+use claviger_core::decide::{self, CLOSED_MAX};
+use claviger_core::error::{Error, InternalError, UnavailableReason};
+use claviger_core::keyring::Keyring;
+use claviger_core::name::{Digest, TxnId};
+use claviger_core::record::{RecordKey, Table, View};
+use claviger_env::entropy;
+use claviger_ledger::LedgerView;
+use std::collections::{BTreeSet, VecDeque};
+
+/// Most closed records that wait for a signed head.
+const CLOSED_KEPT_MAX: usize = 65_536;
+/// Stored records that are read at once when the node opens.
+const PAGES_AT_ONCE: usize = 256;
+
+/// An audit record that was stored with a transaction, and whose outcome is now in the audit log.
+pub(crate) enum Closed {
+    /// Stored with that transaction.
+    In(TxnId),
+    /// Stored under that key of the ledger.
+    At(RecordKey),
+}
+
+impl Closed {
+    fn place(&self, keyring: &Keyring) -> RecordKey {
+        match self {
+            Closed::In(txn) => keyring.page_record(&txn.0),
+            Closed::At(place) => *place,
+        }
+    }
+}
+
+/// Closed records that wait until a signed head covers their outcomes. Then they are removed from the ledger.
+#[derive(Default)]
+pub(crate) struct ClosedPages(VecDeque<Closed>);
+
+impl ClosedPages {
+    /// Adds one. Above the limit the oldest is dropped here, and stays in the ledger until the node opens again.
+    pub(crate) fn add(&mut self, page: Closed) {
+        if self.0.len() == CLOSED_KEPT_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(page);
+    }
+
+    fn take(&mut self, count: usize) -> Vec<Closed> {
+        let count = count.min(self.0.len());
+        self.0.drain(..count).collect()
+    }
+
+    fn put_back(&mut self, pages: Vec<Closed>) {
+        pages.into_iter().rev().for_each(|page| self.0.push_front(page));
+    }
+}
+
+impl AuditManager {
+    /// Refuses to open the node if its audit log does not match the signed head in the ledger: the log was deleted, or replaced by an older
+    /// one.
+    pub(crate) fn book_holds_its_head(&self, view: &LedgerView) -> Result<(), Error> {
+        let place = RecordKey::numbered(Table::AuditHead, self.service.config.node.0);
+        let Some(record) = view.record(&place) else { return Ok(()) };
+        let head = SignedHead::from_bytes(&record.value).map_err(|_| InternalError("an audit head cannot be read"))?;
+        let held = self.service.audit_log.holds(&head.head, &self.service.config.identity).map_err(|why| {
+            tracing::error!(%why, "the audit book cannot be read back");
+            InternalError("the audit book cannot be read back")
+        })?;
+        if !held {
+            tracing::error!(page = head.head.number, "{}", UnavailableReason::AuditLogLost);
+            return Err(UnavailableReason::AuditLogLost.into());
+        }
+        Ok(())
+    }
+
+    /// Signs the audit log and stores its head in the ledger while the node is open. Removes from the ledger the stored records whose
+    /// outcomes the head covers.
+    pub(crate) async fn sign_head(&self) -> Result<(), Error> {
+        if !self.service.seal.is_open() || self.service.audit_log.unsigned() == 0 {
+            return Ok(());
+        }
+        // Only these: the head does not cover calls that end during the sync.
+        let covered = self.service.audit_log.closed.lock().0.len().min(CLOSED_MAX);
+        let signed = self
+            .service
+            .audit_log
+            .sign(&self.service.config.identity, self.service.env.clock.now())
+            .map_err(|_| UnavailableReason::AuditLogFull)?;
+        self.service.audit_log.sync().await.map_err(|_| UnavailableReason::AuditLogFull)?;
+        let Some(head) = signed else { return Ok(()) };
+        let closed = self.service.audit_log.closed.lock().take(covered);
+        let place = RecordKey::numbered(Table::AuditHead, self.service.config.node.0);
+        let first = self.service.ledger.view().record(&place).is_none();
+        let done = self.put_head(&head, &closed).await;
+        if !matches!(done, Ok(true)) {
+            self.service.audit_log.closed.lock().put_back(closed);
+        } else if first && self.service.config.by_peers {
+            tracing::info!("from now on other nodes open this node when it starts again");
+        }
+        done.map(|_| ())
+    }
+
+    async fn put_head(&self, head: &SignedHead, closed: &[Closed]) -> Result<bool, Error> {
+        let txn = {
+            let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
+            let places: Vec<_> = closed.iter().map(|page| page.place(&opened.keyring)).collect();
+            let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
+            decide::audit_head(&txn_ctx, head, &places, &mut entropy::drbg(&*self.service.env.entropy))
+        };
+        self.service.bookkeeping(txn).await
+    }
+
+    /// Closes records that a crash left open: this node stored them with accepted transactions, but their outcomes are not in its audit
+    /// log. Runs when the node opens.
+    pub(crate) async fn close_left_open(&self) -> Result<(), Error> {
+        let held = self.service.audit_log.intents();
+        let mut after = None;
+        loop {
+            let left = {
+                let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
+                decide::pages_travelled(&opened.txn_ctx(&view, self.service.env.clock.now()), after, PAGES_AT_ONCE)?
+            };
+            for (place, page) in &left {
+                let page =
+                    AuditRecord::from_bytes(page).map_err(|_| InternalError("a page that travelled cannot be read"))?;
+                if page.node == self.service.config.node {
+                    self.close_page(*place, &page, &held)?;
+                }
+            }
+            match left.last() {
+                Some((place, _)) if left.len() == PAGES_AT_ONCE => after = Some(place.tag),
+                Some(_) | None => return Ok(()),
+            }
+        }
+    }
+
+    fn close_page(&self, place: RecordKey, page: &AuditRecord, held: &BTreeSet<Digest>) -> Result<(), Error> {
+        let intent = page.intent_hash();
+        if !held.contains(&intent) {
+            let (outcome, revision) = (OutcomeWord::Ok, self.service.ledger.view().version(&place));
+            let closing = AuditRecord { outcome, revision, intent: Some(intent), ..page.clone() };
+            self.service.audit_log.write(closing).map_err(|_| UnavailableReason::AuditLogFull)?;
+        }
+        self.service.audit_log.closed.lock().add(Closed::At(place));
+        Ok(())
+    }
+}

@@ -1,0 +1,28 @@
+//! Everything about the audit log that needs the cluster: signed heads, retention, and its readers.
+
+mod background;
+mod heads;
+mod retention;
+mod search;
+mod tail;
+
+pub(crate) use heads::{Closed, ClosedPages};
+pub(crate) use search::about_key;
+pub use search::{NamedRecord, SearchRequest, Searched, TailRequest};
+pub use tail::Tail;
+
+use crate::service::{CallerLimit, Service};
+use std::sync::Arc;
+
+/// Looks after the audit log of one node. [`Service`] only appends to it.
+pub struct AuditManager {
+    pub(crate) service: Arc<Service>,
+    /// Searches, until their answers are sent.
+    searches: CallerLimit,
+}
+
+impl AuditManager {
+    pub(crate) fn new(service: Arc<Service>) -> Arc<Self> {
+        Arc::new(AuditManager { service, searches: CallerLimit::for_searches() })
+    }
+}

@@ -1,0 +1,25 @@
+//! The members of the cluster: join tickets, joins, votes, their status, and the feature level that all of them support. Retiring a
+//! member replaces the root key, so `unsealer` does that.
+
+mod changes;
+mod cluster_status;
+mod feature_level;
+mod join;
+
+pub use cluster_status::ClusterView;
+
+use crate::service::{CallerLimit, Service};
+use std::sync::Arc;
+
+/// Shows and changes the member list, on one node.
+pub struct Membership {
+    pub(crate) service: Arc<Service>,
+    /// Cluster status calls that are under way.
+    statuses: CallerLimit,
+}
+
+impl Membership {
+    pub(crate) fn new(service: Arc<Service>) -> Arc<Self> {
+        Arc::new(Membership { service, statuses: CallerLimit::for_statuses() })
+    }
+}

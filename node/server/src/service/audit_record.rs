@@ -1,0 +1,94 @@
+//! Builds the audit records of calls, and of what the node does by itself.
+
+use super::Service;
+use super::items::Keys;
+use claviger_core::audit::{AuditRecord, OpenedBy, OutcomeWord};
+use claviger_core::crypto::sha256;
+use claviger_core::error::{Error, UnavailableReason};
+use claviger_core::feature_level::FeatureLevel;
+use claviger_core::name::{Digest, Identity, KeyHash, KeyName, TxnId, VerifyingKey};
+use claviger_core::policy::{Caller, Operation};
+
+/// The content of an audit record.
+pub(crate) struct Entry<'a> {
+    pub operation: Operation,
+    pub caller: Option<&'a Caller>,
+    pub keys: &'a Keys,
+    /// The subject if it is not a key, and one detail that changes: texts of `claviger_core::audit::subject`.
+    pub subject: Option<&'a String>,
+    pub detail: Option<&'a String>,
+    pub outcome: OutcomeWord,
+    pub revision: u64,
+    /// The proposed transaction, and the hash of the audit record that is stored with it.
+    pub proposed: Option<(TxnId, Digest)>,
+}
+
+const NO_KEYS: &Keys = &Keys { resource: None, destination: None };
+
+impl Entry<'_> {
+    /// An operation that succeeded without a caller of this node.
+    fn own(operation: Operation) -> Self {
+        let outcome = OutcomeWord::Ok;
+        let (subject, detail) = (None, None);
+        Entry { operation, caller: None, keys: NO_KEYS, subject, detail, outcome, revision: 0, proposed: None }
+    }
+}
+
+impl Service {
+    /// The operation as a record names it. The first release does not start on a log with newer numbers, and must be able to until the
+    /// feature level has risen.
+    fn recorded(&self, operation: Operation) -> Operation {
+        let older = match operation {
+            Operation::GenerateDataKey | Operation::GenerateRandomBytes => Operation::Encrypt,
+            Operation::GenerateMessageKey => Operation::EncryptStream,
+            Operation::OpenMessageKey => Operation::DecryptStream,
+            operation => return operation,
+        };
+        if FeatureLevel::of(&self.ledger.view()) == FeatureLevel::FIRST { older } else { operation }
+    }
+
+    /// An audit record, not written yet. While the node is sealed there is no key for the HMAC, so the record names no key.
+    pub(crate) fn page(&self, entry: &Entry<'_>) -> AuditRecord {
+        let opened = self.seal.opened().ok();
+        let tag = |name: &KeyName| opened.as_ref().map(|opened| opened.tags.of(&opened.keyring, name));
+        let tag_text = |text: &String| opened.as_ref().map(|opened| opened.tags.of_text(&opened.keyring, text));
+        AuditRecord {
+            number: 0,
+            time: self.env.clock.now(),
+            node: self.config.node,
+            caller: entry.caller.map(|c| c.identity().clone()),
+            key_hash: entry.caller.map(|c| *c.key_hash()),
+            operation: Some(self.recorded(entry.operation)),
+            resource: entry.keys.resource.as_ref().and_then(tag).or_else(|| entry.subject.and_then(tag_text)),
+            destination: entry.keys.destination.as_ref().and_then(tag).or_else(|| entry.detail.and_then(tag_text)),
+            outcome: entry.outcome,
+            revision: entry.revision,
+            count: 1,
+            txn: entry.proposed.map(|(txn, _)| txn),
+            intent: entry.proposed.map(|(_, intent)| intent),
+        }
+    }
+
+    /// Records a share that a peer relayed to the unseal ceremony on this node.
+    pub(crate) fn page_relayed<T>(&self, bearer: &Identity, taken: &Result<T, Error>) -> Result<(), Error> {
+        let page = self.page(&Entry { outcome: OutcomeWord::of(taken), ..Entry::own(Operation::OfferShare) });
+        self.audit_log
+            .write(AuditRecord { caller: Some(bearer.clone()), ..page })
+            .map_err(|_| UnavailableReason::AuditLogFull.into())
+    }
+
+    /// Records that a peer was given the root key on request. Only this node's audit log is sure to hold this.
+    pub(crate) fn page_root_given(&self, key: &VerifyingKey) -> Result<(), Error> {
+        let page = self.page(&Entry { outcome: OutcomeWord::RootGiven, ..Entry::own(Operation::BeginUnseal) });
+        let key_hash = Some(KeyHash(sha256(&[&key.0]).0));
+        self.audit_log.write(AuditRecord { key_hash, ..page }).map_err(|_| UnavailableReason::AuditLogFull.into())
+    }
+
+    /// Records that this node was opened. If the audit log cannot be written, the node is open but refuses requests.
+    pub(crate) fn page_opening(&self, by: OpenedBy) {
+        let page = self.page(&Entry { outcome: OutcomeWord::Opened(by), ..Entry::own(Operation::BeginUnseal) });
+        if let Err(why) = self.audit_log.write(page) {
+            tracing::error!(%why, "the opening of the node is not in the audit book yet");
+        }
+    }
+}
