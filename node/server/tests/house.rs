@@ -64,6 +64,14 @@ fn secrets_come_out_in_few_places() {
 }
 
 #[test]
+fn the_code_of_keys_does_not_import_custody() {
+    let of_keys = ["/key.rs", "/key/", "/keys", "/material", "/ciphertext", "/key_cache/"];
+    let mut found = strays(&["node"], "custody::", &[]);
+    found.retain(|place| of_keys.iter().any(|part| place.contains(part)));
+    assert_eq!(found, Vec::<String>::new());
+}
+
+#[test]
 fn few_rooms_speak_grpc() {
     let may = ["node/server/src/api/", "node/server/src/node.rs", "node/daemon/", "node/server/tests/house.rs"];
     assert_eq!(strays(&["node"], "tonic::", &may), Vec::<String>::new());

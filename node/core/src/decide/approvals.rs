@@ -2,14 +2,14 @@
 //! approved, the caller repeats the call, and it is carried out. The last approval does not carry it out: the call is
 //! decided on the state at the time of the repetition, with the rights that its caller has then.
 
-use super::custody::slots;
 use super::draft::{Draft, unasked};
-use super::reshare::custodians;
-use super::slots::takes_both;
 use super::{Decision, IdempotencyKey, TxnContext, TxnMetadata, newest_header};
 use crate::approval::{Approval, ApprovalPolicy, CAN_WAIT, PETITION_BYTES_MAX, PendingApproval, Petitioned};
 use crate::codec::Canonical;
 use crate::crypto::sha256;
+use crate::custody::decide::reshare::custodians;
+use crate::custody::decide::root_key::slots;
+use crate::custody::decide::slots::takes_both;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::member_list::Custodians;
@@ -33,7 +33,7 @@ const WAITING_OF_ONE_MAX: usize = 16;
 
 const PETITIONS: Collection = Collection { table: Table::PendingApproval, tenant: TenantTag([0; 16]) };
 const TICKETS: Collection = Collection { table: Table::Ticket, tenant: TenantTag([0; 16]) };
-pub(super) const POLICY: fn() -> RecordKey = || RecordKey::only(Table::ApprovalPolicy);
+pub(crate) const POLICY: fn() -> RecordKey = || RecordKey::only(Table::ApprovalPolicy);
 
 /// The call that asks for a change.
 pub struct Requested<'a> {

@@ -11,7 +11,7 @@ use crate::txn::{Effect, Precondition, Put, Txn};
 
 /// A transaction without a caller, for background work. It has a precondition for every record that it writes, at the
 /// version in the view.
-pub(super) fn unasked(
+pub(crate) fn unasked(
     txn_ctx: &TxnContext<'_>,
     mut preconditions: Vec<Precondition>,
     puts: Vec<Put>,
@@ -37,7 +37,7 @@ fn keyring_behind(txn_ctx: &TxnContext<'_>, puts: &[Put]) -> Option<Precondition
 }
 
 /// The records to write so far, and their preconditions.
-pub(super) struct Draft<'d, 'a> {
+pub(crate) struct Draft<'d, 'a> {
     txn_ctx: &'d TxnContext<'a>,
     caller: Caller,
     operation: Operation,

@@ -1,7 +1,6 @@
 //! Operations on keys: create, rotate, enable, disable, update, list.
 
 use super::draft::Draft;
-use super::verify_share::may_be_rested_on;
 use super::{Decision, PAGE_BYTES_MAX, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
@@ -49,7 +48,7 @@ pub fn create_key(
     if txn_ctx.view.record(&txn_ctx.keyring.key_record(permit.key())).is_some() {
         return Err(InvalidRequest::AlreadyExists.into());
     }
-    may_be_rested_on(txn_ctx.view)?;
+    txn_ctx.accepts_keys()?;
     let mut key = KeyRecord {
         id: KeyId(drbg.fresh().spend()),
         name: permit.key().clone(),

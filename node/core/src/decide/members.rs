@@ -1,16 +1,16 @@
 //! Cluster membership. Each change adds a cluster config that names a new member list. Raft's membership follows the
 //! member list and never runs ahead of it. The number, key and disk of a retired node are never accepted again.
 
-use super::custody::{Next, Turned, slots};
 use super::draft::{Draft, unasked};
 use super::roles::has_role;
-use super::seal::{following, place};
-use super::slots::enough_hsms;
 use super::{Decision, TxnContext, TxnMetadata, newest_header};
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::config_chain::ConfigChain;
 use crate::crypto::{SigningKey, sha256, sign_as_survivor};
+use crate::custody::decide::root_key::{Next, Turned, slots};
+use crate::custody::decide::seal::{following, place};
+use crate::custody::decide::slots::enough_hsms;
 use crate::custody::key_slot::{KeySlot, Root, SlotKind};
 use crate::custody::recovery_grant::SignedRecoveryGrant;
 use crate::drbg::Drbg;

@@ -4,31 +4,41 @@
 //! The preconditions of a transaction cover the rights behind its permit, and every record that the decision read or
 //! wrote.
 
-mod approvals;
+pub(crate) mod approvals;
 mod audit;
-mod custody;
-mod draft;
+pub(crate) mod draft;
 mod feature_level;
-mod init;
 mod keys;
-mod members;
+pub(crate) mod members;
 mod names;
 mod requests;
-mod reshare;
-mod roles;
-mod seal;
-mod slots;
-mod terms;
-mod verify_share;
+pub(crate) mod roles;
 
+pub use crate::custody::decide::init::{
+    ClusterInit, ClusterInitTxn, Dealt, SPARES_MIN, check_people, enough_spares, init_cluster,
+};
+pub use crate::custody::decide::reshare::{
+    AgreeRequest, ReshareRequest, Reshared, UnprovenSharesRequest, agree_to_resharing, begin_resharing, dealt,
+    finish_resharing, finish_unproven, may_finish_unproven, underway,
+};
+pub use crate::custody::decide::root_key::{Next, rotate_root, slots};
+pub use crate::custody::decide::seal::{newest_header, seal_all};
+pub use crate::custody::decide::slots::{
+    add_slot, arm_slots, armed_slots, free_slot, has_two_hsms, has_unarmed_slots, remove_slot, require_slots,
+    slot_of_hsm, slots_beside_custodians, takes_both,
+};
+pub use crate::custody::decide::terms::{
+    Followed, follow_newest_term, forget_older_terms, rotate_barrier, rotate_barrier_in_time,
+};
+pub use crate::custody::decide::verify_share::{
+    ProveShareRequest, Shares, note_opening, prove_share, shares, transcripts,
+};
 pub use approvals::{
     ApproveRequestRequest, PETITION_MS, Petitions, Requested, Verdict, approve_request, approved, expire_petitions,
     nothing, petitions, set_approval_policy, withdraw_request,
 };
 pub use audit::{CLOSED_MAX, audit_head, pages_travelled};
-pub use custody::{Next, rotate_root, slots};
 pub use feature_level::raise_feature_level;
-pub use init::{ClusterInit, ClusterInitTxn, Dealt, SPARES_MIN, check_people, enough_spares, init_cluster};
 pub(crate) use keys::open_material;
 pub use keys::{
     CreateKeyRequest, KeyList, UpdateKeyRequest, create_key, disable_key, enable_key, list_keys, read_key,
@@ -40,21 +50,10 @@ pub use members::{
 };
 pub use names::{Named, names};
 pub use requests::{REQUEST_KEPT_MS, Replayed, RequestRecord, expire_requests, replay};
-pub use reshare::{
-    AgreeRequest, ReshareRequest, Reshared, UnprovenSharesRequest, agree_to_resharing, begin_resharing, dealt,
-    finish_resharing, finish_unproven, may_finish_unproven, underway,
-};
 pub use roles::{
     DENIED_MAX, Role, RoleCursor, RoleList, allow_certificate, delete_role, deny_certificate, list_denied, list_roles,
     read_role, set_role,
 };
-pub use seal::{newest_header, seal_all};
-pub use slots::{
-    add_slot, arm_slots, armed_slots, free_slot, has_two_hsms, has_unarmed_slots, remove_slot, require_slots,
-    slot_of_hsm, slots_beside_custodians, takes_both,
-};
-pub use terms::{Followed, follow_newest_term, forget_older_terms, rotate_barrier, rotate_barrier_in_time};
-pub use verify_share::{ProveShareRequest, Shares, note_opening, prove_share, shares, transcripts};
 
 use crate::crypto::sha256;
 use crate::keyring::Keyring;
@@ -93,6 +92,11 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 impl<'a> TxnContext<'a> {
     pub fn sealed_records(&self) -> SealedRecords<'a> {
         SealedRecords { keyring: self.keyring, lineage: self.lineage }
+    }
+
+    /// Refuses new keys while the cluster might not open again: all custodians must have verified their shares.
+    fn accepts_keys(&self) -> Result<(), crate::error::Error> {
+        crate::custody::decide::verify_share::may_be_rested_on(self.view)
     }
 
     /// The date to show for a decision made now.

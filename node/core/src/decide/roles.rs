@@ -71,7 +71,7 @@ impl Role {
     }
 }
 
-pub(super) fn has_role(view: &dyn View, identity: &Identity, kind: RoleKind) -> Result<bool, InternalError> {
+pub(crate) fn has_role(view: &dyn View, identity: &Identity, kind: RoleKind) -> Result<bool, InternalError> {
     let role_binding = sealed_records::read_open::<RoleBinding>(view, &RoleBinding::key(identity))?;
     Ok(role_binding.is_some_and(|(role_binding, _)| role_binding.roles.has(kind)))
 }

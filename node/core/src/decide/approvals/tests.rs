@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::crypto::sign;
+use crate::custody::decide::reshare::tests::{agreed, begins, swaps};
 use crate::custody::key_slot::Root;
-use crate::decide::reshare::tests::{agreed, begins, swaps};
 use crate::decide::test_cluster::{ADMIN, TestCluster, caller, custodian, request, seeded, who};
 use crate::decide::{JoinTicketRequest, Role, create_join_ticket, delete_role, deny_certificate, set_role};
 use crate::name::KeyHash;

@@ -1,10 +1,10 @@
 //! Seals all nodes: adds a cluster config with a higher seal epoch.
 
-use super::draft::Draft;
-use super::{Decision, TxnContext, TxnMetadata};
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::codec::Canonical;
 use crate::crypto;
+use crate::decide::draft::Draft;
+use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError};
 use crate::policy::{Permit, SealAll};
@@ -33,12 +33,12 @@ pub fn newest_header(view: &dyn View) -> Result<Option<(SignedConfig, Version)>,
 }
 
 /// The next cluster config in the chain, without changes.
-pub(super) fn following(link: &SignedConfig) -> ClusterConfig {
+pub(crate) fn following(link: &SignedConfig) -> ClusterConfig {
     let previous = crypto::sha256(&[&link.to_bytes()]);
     ClusterConfig { number: link.header.number + 1, previous, mandate: None, resharing: None, ..link.header.clone() }
 }
 
-pub(super) fn place(number: u64) -> RecordKey {
+pub(crate) fn place(number: u64) -> RecordKey {
     RecordKey::numbered(Table::ClusterConfig, number)
 }
 

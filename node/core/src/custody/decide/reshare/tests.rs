@@ -12,7 +12,7 @@ pub(super) fn root(number: u32) -> Root {
     Root::new(number, Secret32::copy_from(&[number as u8; 32]).unwrap())
 }
 
-pub(in crate::decide) fn begins(cluster: &mut TestCluster, threshold: u8, names: &[&str]) -> Result<Reshared, Error> {
+pub(crate) fn begins(cluster: &mut TestCluster, threshold: u8, names: &[&str]) -> Result<Reshared, Error> {
     let keys = |name: &&str| CustodianKeys::sworn(custodian(name), format!("age1{name}"), &own_key(&custodian(name)));
     let (mut luck, req) =
         (cluster.luck(), ReshareRequest { threshold, custodians: names.iter().map(keys).collect(), few_spares: true });
@@ -50,7 +50,7 @@ pub(super) fn agrees(cluster: &mut TestCluster, of: &Digest, old: usize) -> Resu
 }
 
 /// All custodians verify their new shares, and three agree.
-pub(in crate::decide) fn agreed(cluster: &mut TestCluster, reshared: &Reshared) -> Digest {
+pub(crate) fn agreed(cluster: &mut TestCluster, reshared: &Reshared) -> Digest {
     let digest = reshared.underway.resharing().digest();
     reshared.shares.iter().for_each(|dealt| _ = proves(cluster, &digest, dealt));
     for old in [0, 2, 3] {
@@ -65,7 +65,7 @@ fn finished(cluster: &mut TestCluster, next: &Root) -> Option<Txn> {
 }
 
 /// Finishes the resharing, and returns the key that unlocks the new slot.
-pub(in crate::decide) fn swaps(cluster: &mut TestCluster, reshared: Reshared, next: &Root) -> SlotKek {
+pub(crate) fn swaps(cluster: &mut TestCluster, reshared: Reshared, next: &Root) -> SlotKek {
     let txn = finished(cluster, next).expect("nobody is waited for");
     assert!(cluster.chain().with(&txn).is_some(), "the state machine takes it");
     cluster.apply(&txn).unwrap();
@@ -174,7 +174,7 @@ fn nobody_agrees_for_another_or_to_something_else() {
 }
 
 /// An administrator deletes the role of `who`.
-pub(in crate::decide) fn loses_the_role(cluster: &mut TestCluster, who: &str) {
+pub(crate) fn loses_the_role(cluster: &mut TestCluster, who: &str) {
     let mut luck = cluster.luck();
     let permit = cluster.permit(Cluster);
     let taken = delete_role(&cluster.txn_ctx(), permit, &custodian(who), TxnMetadata::default(), &mut luck).unwrap();

@@ -1,14 +1,14 @@
 //! Custodians verify their shares. The cluster keeps the time of each custodian's last verification.
 
-use super::draft::{Draft, unasked};
 use super::reshare::custodians;
-use super::roles::has_role;
-use super::{Decision, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::custody::ceremony::ShareWhy;
 use crate::custody::consent::{self, Consent};
 use crate::custody::share_verification::{self, REHEARSAL_MS, ShareVerification};
 use crate::custody::transcript::{TRANSCRIPTS_MAX, Transcript};
+use crate::decide::draft::{Draft, unasked};
+use crate::decide::roles::has_role;
+use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
 use crate::error::{Error, InvalidRequest};
 use crate::member_list::{Custodians, Holder};

@@ -1,15 +1,15 @@
 //! HSM slots beside the custodians' slot: add, remove, and arm them again after a seal-all, once custodians have
 //! unsealed the cluster.
 
-use super::custody::{Next, Turned, all_slots, at_will, locked_anew, slots};
-use super::draft::{Draft, unasked};
-use super::members::roster;
+use super::root_key::{Next, Turned, all_slots, at_will, locked_anew, slots};
 use super::seal::{following, newest_header, place};
-use super::{Decision, TxnContext, TxnMetadata};
 use crate::cluster_config::ClusterConfig;
 use crate::codec::Canonical;
 use crate::custody::key_slot::{KeySlot, Root, SLOTS_MAX, SlotKind, slots_digest};
 use crate::custody::resharing::Underway;
+use crate::decide::draft::{Draft, unasked};
+use crate::decide::members::roster;
+use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use crate::keyring::SlotPublic;
@@ -52,7 +52,7 @@ fn hsm_nodes(slots: &[KeySlot], roster: &MemberList) -> usize {
 }
 
 /// Refuses to remove an HSM that unsealing needs. `left` are the slots of `all` that stay.
-pub(super) fn enough_hsms(all: &[KeySlot], left: &[KeySlot], roster: &MemberList) -> Result<(), InvalidRequest> {
+pub(crate) fn enough_hsms(all: &[KeySlot], left: &[KeySlot], roster: &MemberList) -> Result<(), InvalidRequest> {
     let (before, after) = (hsm_nodes(all, roster), hsm_nodes(left, roster));
     let too_few = takes_both(left) && after < HSM_NODES_MIN && after < before;
     if too_few { Err(InvalidRequest::LastHsm) } else { Ok(()) }

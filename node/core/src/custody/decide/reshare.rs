@@ -5,13 +5,10 @@ mod unproven;
 
 pub use unproven::{UnprovenSharesRequest, finish_unproven, may_finish_unproven};
 
-use super::custody::{Next, Turned, all_slots, slots};
-use super::draft::{Draft, unasked};
 use super::init::{Sharing, enough_spares};
-use super::roles::has_role;
+use super::root_key::{Next, Turned, all_slots, slots};
 use super::slots::free_slot;
 use super::verify_share::shares;
-use super::{Dealt, Decision, TxnContext, TxnMetadata, newest_header};
 use crate::cluster_config::ClusterConfig;
 use crate::codec::Canonical;
 use crate::crypto::sha256;
@@ -20,6 +17,9 @@ use crate::custody::consent::{self, Came, Consent};
 use crate::custody::key_slot::{KeySlot, Root, SlotKind};
 use crate::custody::resharing::{RESHARING_MS, Resharing, SignedResharing, Underway};
 use crate::custody::share_verification::ShareVerification;
+use crate::decide::draft::{Draft, unasked};
+use crate::decide::roles::has_role;
+use crate::decide::{Dealt, Decision, TxnContext, TxnMetadata, newest_header};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::keyring::{Keyring, SlotPublic};
@@ -263,7 +263,7 @@ impl Slots {
     }
 }
 
-pub(super) fn custodians(view: &dyn View) -> Result<Custodians, Error> {
+pub(crate) fn custodians(view: &dyn View) -> Result<Custodians, Error> {
     let found = read_open::<Custodians>(view, &RecordKey::only(Table::Custodians))?;
     let nobody = InvalidRequest::BadRequest("a cluster that custodians open; this one has a static slot");
     found.map(|(custodians, _)| custodians).ok_or(nobody.into())
@@ -291,4 +291,4 @@ fn role_bindings(
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -3,9 +3,9 @@
 use super::*;
 use crate::crypto::sign;
 use crate::custody::ceremony::ShareRefused;
+use crate::custody::decide::reshare::tests::{agreed, begins, loses_the_role, swaps};
 use crate::custody::key_slot::Root;
 use crate::custody::transcript::tests::opening;
-use crate::decide::reshare::tests::{agreed, begins, loses_the_role, swaps};
 use crate::decide::test_cluster::{CUSTODIANS, TestCluster, custodian, name, own_key, request};
 use crate::decide::{CreateKeyRequest, create_key};
 use crate::key::{Algorithm, Labels};

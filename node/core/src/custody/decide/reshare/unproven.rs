@@ -6,13 +6,13 @@
 //! few new shares work and were sealed to their holders' own keys. So the number of waived proofs must be below the
 //! threshold, and as many custodians as the threshold must approve.
 
-use super::super::custody::Next;
-use super::super::draft::Draft;
-use super::super::roles::has_role;
-use super::super::{Decision, TxnContext, TxnMetadata};
+use super::super::root_key::Next;
 use super::{Swap, dealt};
 use crate::custody::consent;
 use crate::custody::resharing::Underway;
+use crate::decide::draft::Draft;
+use crate::decide::roles::has_role;
+use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
 use crate::error::{Error, InvalidRequest};
 use crate::name::{Digest, Identity};

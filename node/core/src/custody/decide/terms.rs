@@ -5,11 +5,11 @@
 //! keyring, no record under an older term is accepted, however long the transaction has waited. If one pass over all
 //! records then finds none of an older term, there is none.
 
-use super::custody::Turned;
-use super::draft::{Draft, unasked};
+use super::root_key::Turned;
 use super::seal::newest_header;
-use super::{Decision, TxnContext, TxnMetadata};
 use crate::custody::key_slot::Root;
+use crate::decide::draft::{Draft, unasked};
+use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::keyring::Keyring;

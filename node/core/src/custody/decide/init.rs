@@ -1,7 +1,6 @@
 //! Initializes a cluster: generates its secrets, locks the root key, deals the shares, and writes the first
 //! transaction.
 
-use super::approvals::POLICY;
 use crate::approval::ApprovalPolicy;
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::codec::Canonical;
@@ -9,6 +8,7 @@ use crate::crypto::sha256;
 use crate::custody::key_slot::{KeySlot, Root, SlotKek, SlotKind, slots_digest};
 use crate::custody::share::{self, Share, ShareContext};
 use crate::custody::share_verification::ShareVerification;
+use crate::decide::approvals::POLICY;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::keyring::{Keyring, SlotPublic};
@@ -205,7 +205,7 @@ fn lock_with_shares(genesis: &Genesis, root: &Root, lineage: Lineage, drbg: &mut
 }
 
 /// The holders of the shares of one epoch, and the slot that the shares unlock.
-pub(super) struct Sharing<'a> {
+pub(crate) struct Sharing<'a> {
     pub cluster: &'a Segment,
     pub region: &'a Segment,
     pub epoch: u32,

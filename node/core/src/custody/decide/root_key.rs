@@ -1,14 +1,14 @@
 //! The slots that lock the root key, and rotation of the root key. Rotation needs no custodians: it seals the new key
 //! to the public half of each slot.
 
-use super::draft::Draft;
-use super::members::roster;
 use super::seal::{following, newest_header, place};
-use super::{Decision, TxnContext, TxnMetadata};
 use crate::cluster_config::ClusterConfig;
 use crate::codec::Canonical;
 use crate::crypto::sha256;
 use crate::custody::key_slot::{Halves, KeySlot, Root, SLOTS_MAX, slots_digest};
+use crate::decide::draft::Draft;
+use crate::decide::members::roster;
+use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use crate::keyring::Keyring;
@@ -55,14 +55,14 @@ pub fn rotate_root(
 }
 
 /// Refuses a rotation that is not urgent while too many barrier terms are still in use.
-pub(super) fn at_will(txn_ctx: &TxnContext<'_>) -> Result<(), InvalidRequest> {
+pub(crate) fn at_will(txn_ctx: &TxnContext<'_>) -> Result<(), InvalidRequest> {
     if txn_ctx.keyring.has_room_at_will() { Ok(()) } else { Err(InvalidRequest::TooMany(TERMS)) }
 }
 
 const TERMS: &str = "root keys that records have yet to follow";
 
 /// Another root key or keyring, with the cluster config that names it and the resealed slots.
-pub(super) struct Turned {
+pub(crate) struct Turned {
     pub puts: Vec<Put>,
     pub preconditions: Vec<Precondition>,
 }
@@ -137,7 +137,7 @@ impl Turned {
 
 /// Seals `next` to the public half of every slot, as remembered in the keyring. If the slots hold halves of the root
 /// key, all of them get new halves.
-pub(super) fn locked_anew(
+pub(crate) fn locked_anew(
     txn_ctx: &TxnContext<'_>,
     next: &Root,
     keyring: &Keyring,
@@ -155,7 +155,7 @@ pub(super) fn locked_anew(
     anew.ok_or(InternalError("the slots are not those that the keyring remembers"))
 }
 
-pub(super) fn all_slots() -> Collection {
+pub(crate) fn all_slots() -> Collection {
     RecordKey::numbered(Table::Slot, 0).collection()
 }
 
