@@ -17,8 +17,8 @@ use claviger_core::txn::{Batch, Effect, Outcome, Precondition, Put, SignedBatch,
 use claviger_env::clock::Clock;
 use claviger_env::disk::{self, AppendFile, BoxFuture, Disk, DiskFailed, Pair, Reading, Space};
 use claviger_env::entropy::Entropy;
-use claviger_env::network::{Answer, CallFailed, Frame, Network};
 use claviger_env::runtime;
+use network::{Hub, Wire};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,6 +27,7 @@ use std::time::Duration;
 
 mod alone;
 mod fuse;
+mod network;
 mod parted;
 mod refused;
 mod snapshots;
@@ -98,15 +99,6 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// No other node can be reached.
-struct Nobody;
-
-impl Network for Nobody {
-    fn call(&self, _: &str, _: Frame, _: Duration) -> BoxFuture<'static, Result<Answer, CallFailed>> {
-        Box::pin(async { Err(CallFailed::Unreachable) })
-    }
-}
-
 struct Stopwatch(runtime::Instant);
 
 impl Clock for Stopwatch {
@@ -153,6 +145,9 @@ struct Rig {
     entropy: Arc<Counter>,
     told: Arc<Told>,
     timings: Timings,
+    hub: Arc<Hub>,
+    /// The nodes in its configuration.
+    configured: BTreeSet<u8>,
 }
 
 impl Rig {
@@ -162,7 +157,16 @@ impl Rig {
 
     fn timed(timings: Timings) -> Rig {
         let (disk, told, entropy) = (Arc::default(), Arc::default(), Arc::new(Counter(AtomicU8::new(1))));
-        Rig { node: NodeId(1), disk, entropy, told, timings }
+        Rig { node: NodeId(1), disk, entropy, told, timings, hub: Arc::default(), configured: [1].into() }
+    }
+
+    fn numbered(n: u8) -> Rig {
+        Rig {
+            node: NodeId(n.into()),
+            entropy: Arc::new(Counter(AtomicU8::new(n))),
+            configured: [n].into(),
+            ..Rig::new()
+        }
     }
 
     async fn start(&self) -> Ledger {
@@ -179,13 +183,13 @@ impl Rig {
         let config = LedgerConfig {
             node: self.node,
             cluster: genesis().cluster,
-            addresses: BTreeMap::from([(self.node, "here".into())]),
+            addresses: self.configured.iter().map(|n| (NodeId((*n).into()), n.to_string())).collect(),
             timings: self.timings,
             feature_level: FeatureLevel::SUPPORTED,
         };
         let env = Env {
             disk,
-            network: Arc::new(Nobody),
+            network: Arc::new(Wire(self.hub.clone(), self.node.0 as u8)),
             clock: Arc::new(Stopwatch(runtime::now())),
             entropy: self.entropy.clone(),
         };

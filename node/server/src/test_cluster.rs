@@ -106,7 +106,7 @@ impl Network for Wire {
 }
 
 /// Shared by all starts of a node, because the clock of a runtime begins at zero with each.
-pub(crate) struct Stopwatch(pub(crate) tokio::time::Instant);
+struct Stopwatch(tokio::time::Instant);
 
 impl Clock for Stopwatch {
     fn now(&self) -> UnixMs {
@@ -160,6 +160,15 @@ impl TestCluster {
 
     /// The nodes run, but are not initialized.
     pub(crate) async fn built(hsms: &[u64], hsm_needed: bool, by_peers: bool) -> TestCluster {
+        let cluster = TestCluster::stopped(hsms, hsm_needed, by_peers);
+        for n in 1..=3 {
+            cluster.start(n).await;
+        }
+        cluster
+    }
+
+    /// No node runs yet.
+    pub(crate) fn stopped(hsms: &[u64], hsm_needed: bool, by_peers: bool) -> TestCluster {
         let hsms = hsms.iter().map(|n| (*n, SoftHsm::new(Counted(AtomicU64::new(n << 48))))).collect();
         let hub = Arc::new(Hub::default());
         let since = tokio::time::Instant::now();
@@ -173,7 +182,7 @@ impl TestCluster {
         let custodians: Vec<_> = (1..=3).map(|n| Person::new(&format!("custodian/c{n}"))).collect();
         let admin = Person::new("operator/admin");
         let (lives, shares) = (Mutex::default(), Vec::new());
-        let cluster = TestCluster {
+        TestCluster {
             hub,
             worlds,
             lives,
@@ -184,11 +193,7 @@ impl TestCluster {
             hsm_needed,
             by_peers,
             reads: Mutex::default(),
-        };
-        for n in 1..=3 {
-            cluster.start(n).await;
         }
-        cluster
     }
 
     pub(crate) fn asks(&self) -> InitRequest {
@@ -210,7 +215,11 @@ impl TestCluster {
     }
 
     pub(crate) async fn start(&self, n: u64) -> Arc<Node> {
-        let config = NodeConfig {
+        self.start_with(self.config(n)).await
+    }
+
+    pub(crate) fn config(&self, n: u64) -> NodeConfig {
+        NodeConfig {
             node: NodeId(n),
             cluster: "test".parse().unwrap(),
             region: "here".parse().unwrap(),
@@ -231,7 +240,11 @@ impl TestCluster {
             leader_wait: NodeConfig::LEADER_WAIT,
             feature_level: self.reads.lock().get(&n).copied().unwrap_or(FeatureLevel::SUPPORTED),
             ticket: None,
-        };
+        }
+    }
+
+    pub(crate) async fn start_with(&self, config: NodeConfig) -> Arc<Node> {
+        let n = config.node.0;
         let context = Context::new(n, n, 0, Duration::ZERO);
         let node = context.spawn(Node::start(self.worlds[&n].clone(), config)).await.unwrap().unwrap();
         let node = Arc::new(node);

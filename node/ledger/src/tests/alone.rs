@@ -2,7 +2,7 @@
 //! cut at every write on the way.
 
 use super::fuse::Fuse;
-use super::{Counter, LIMIT, Rig, begun, found, idle, simulate};
+use super::{LIMIT, Rig, begun, found, idle, simulate};
 use crate::discovery::parted;
 use crate::machine::lineage_of;
 use crate::machine::tests::{genesis, init_txn, key};
@@ -28,7 +28,6 @@ use claviger_env::disk::{Disk, Reading, Space};
 use claviger_env::network::{Frame, FrameKind, PeerCertificate};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
 
 /// The clock of these tests always shows this time.
 const NOW_MS: u64 = 1_000_000;
@@ -91,7 +90,7 @@ fn member() -> Member {
 
 /// The node to which a snapshot is restored. It belongs to no cluster yet.
 fn newcomer() -> Rig {
-    Rig { node: NodeId(9), entropy: Arc::new(Counter(AtomicU8::new(9))), ..Rig::new() }
+    Rig::numbered(9)
 }
 
 fn stranger() -> Member {

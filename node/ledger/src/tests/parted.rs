@@ -1,27 +1,24 @@
 //! Three ledgers with a network between them, after custodians have let some of them continue alone: what happens when they meet again.
 
 use super::alone::{Given, custody, link_behind, restored, saved, signed, signed_by_custodians};
-use super::{Counter, LIMIT, MemoryDisk, Stopwatch, Told};
+use super::network::Hub;
+use super::{LIMIT, MemoryDisk, Rig};
 use crate::machine::lineage_of;
 use crate::machine::tests::{genesis, init_txn, key};
-use crate::{Env, Fatal, Ledger, LedgerConfig, Timings};
+use crate::{Fatal, Ledger, Timings};
 use claviger_core::address::Announcement;
 use claviger_core::cluster_config::{ClusterConfig, SignedConfig};
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::{sha256, sign, sign_batch, sign_header};
 use claviger_core::custody::recovery_grant::{Ground, RecoveryGrant};
-use claviger_core::feature_level::FeatureLevel;
 use claviger_core::member_list::{Countersignature, Genesis, Member, MemberList, Role, SignedGenesis};
 use claviger_core::name::{DiskId, NodeId};
 use claviger_core::record::{RecordKey, Table, View};
 use claviger_core::txn::{Batch, Outcome, Precondition, Put, Txn};
-use claviger_env::disk::BoxFuture;
-use claviger_env::network::{Answer, CallFailed, Frame, Network, PeerCertificate};
 use claviger_env::runtime;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
 use std::time::Duration;
 
 /// Longest time until a node has asked each of the others.
@@ -35,39 +32,6 @@ fn line(n: u8) -> Member {
 
 fn genesis_of_three() -> Genesis {
     Genesis { roster: MemberList::first((1..=3).map(line).collect()), ..genesis() }
-}
-
-/// The network: which nodes listen, which are cut off, and which have halted.
-#[derive(Default)]
-struct Hub {
-    listening: Mutex<BTreeMap<u8, Ledger>>,
-    cut: Mutex<BTreeSet<u8>>,
-    told: BTreeMap<u8, Arc<Told>>,
-}
-
-impl Hub {
-    /// A halted node may still finish what it does, but answers no other node from then on.
-    fn answers(&self, from: u8, to: u8) -> Option<Ledger> {
-        let cut = self.cut.lock().iter().any(|node| [from, to].contains(node));
-        let ended = !self.told[&to].0.lock().is_empty();
-        self.listening.lock().get(&to).cloned().filter(|_| !cut && !ended)
-    }
-}
-
-struct Wire(Arc<Hub>, u8);
-
-impl Network for Wire {
-    fn call(&self, to: &str, frame: Frame, _: Duration) -> BoxFuture<'static, Result<Answer, CallFailed>> {
-        let to: u8 = to.parse().unwrap();
-        let there = self.0.answers(self.1, to);
-        let certificate = |n: u8| PeerCertificate { key: key(n).public(), claims: NodeId(n.into()) };
-        let from = self.1;
-        Box::pin(async move {
-            runtime::sleep(Duration::from_millis(1)).await;
-            let body = there.ok_or(CallFailed::Unreachable)?.handle(certificate(from), frame).await;
-            Ok(Answer { from: certificate(to), body: body.map_err(CallFailed::Refused)? })
-        })
-    }
 }
 
 /// An initialized cluster of three nodes.
@@ -103,17 +67,15 @@ impl TestCluster {
     }
 
     async fn start(&self, n: u8) -> Ledger {
-        let addresses = self.configured.lock().iter().map(|n| (NodeId((*n).into()), n.to_string())).collect();
-        let (node, cluster) = (NodeId(n.into()), genesis().cluster);
-        let feature_level = FeatureLevel::SUPPORTED;
-        let config = LedgerConfig { node, cluster, addresses, timings: self.timings, feature_level };
-        let env = Env {
+        let host = Rig {
             disk: self.disks[&n].clone(),
-            network: Arc::new(Wire(self.hub.clone(), n)),
-            clock: Arc::new(Stopwatch(runtime::now())),
-            entropy: Arc::new(Counter(AtomicU8::new(n))),
+            told: self.hub.told[&n].clone(),
+            timings: self.timings,
+            hub: self.hub.clone(),
+            configured: self.configured.lock().clone(),
+            ..Rig::numbered(n)
         };
-        let ledger = Ledger::start(config, env, self.hub.told[&n].clone()).await.unwrap();
+        let ledger = host.try_start().await.unwrap();
         self.hub.listening.lock().insert(n, ledger.clone());
         ledger
     }

@@ -26,14 +26,14 @@ fn audit_log(test_node: &TestNode) -> (Vec<AuditRecord>, usize) {
 }
 
 /// Number of calls by `guest` that the audit log counts, and number of audit records that this takes.
-fn counted(test_node: &TestNode, guest: &Guest) -> (u64, usize) {
+fn counted(test_node: &TestNode, guest: &Person) -> (u64, usize) {
     let (pages, _) = audit_log(test_node);
     let theirs: Vec<_> = pages.iter().filter(|page| page.caller.as_ref() == Some(&guest.identity)).collect();
     (theirs.iter().map(|page| page.count).sum(), theirs.len())
 }
 
 /// Has `guest` ask for keys that do not exist, until `end`. Returns the number of calls.
-async fn reads_keys(test_node: &TestNode, guest: &Guest, end: Instant) -> u64 {
+async fn reads_keys(test_node: &TestNode, guest: &Person, end: Instant) -> u64 {
     let reads = async |nth: usize| {
         let mut times = 0;
         while Instant::now() < end {
@@ -50,7 +50,7 @@ async fn reads_keys(test_node: &TestNode, guest: &Guest, end: Instant) -> u64 {
 fn a_stranger_who_calls_without_end_fills_no_disk_and_delays_no_sealing() {
     simulate(async {
         let test_node = TestNode::found().await;
-        let (stranger, before) = (Guest::new("stranger"), audit_log(&test_node).1);
+        let (stranger, before) = (Person::new("service/stranger"), audit_log(&test_node).1);
         let end = Instant::now() + Duration::from_secs(60);
         let others = async {
             runtime::sleep(Duration::from_secs(30)).await;
@@ -74,7 +74,7 @@ fn a_stranger_who_calls_without_end_fills_no_disk_and_delays_no_sealing() {
 fn calls_that_are_given_up_at_once_are_counted_and_fill_no_disk() {
     simulate(async {
         let test_node = TestNode::found().await;
-        let stranger = Guest::new("stranger");
+        let stranger = Person::new("service/stranger");
         for _ in 0..5_000 {
             let req = v1::GetKeyRequest { name: key("a"), ..Default::default() };
             let mut keys = KeysClient::new(test_node.node.routes());
@@ -91,7 +91,7 @@ fn calls_that_are_given_up_at_once_are_counted_and_fill_no_disk() {
 fn a_denied_certificate_is_known_by_its_connection() {
     simulate(async {
         let test_node = TestNode::found().await;
-        let of = |guest: &Guest| Connection::of(Some(&guest.der));
+        let of = |guest: &Person| Connection::of(Some(&guest.der));
         assert!(!test_node.node.is_denied(&of(&test_node.app)));
         test_node.deny(&test_node.app).await;
         assert!(test_node.node.is_denied(&of(&test_node.app)) && !test_node.node.is_denied(&of(&test_node.mover)));
@@ -103,7 +103,7 @@ fn a_denied_certificate_is_known_by_its_connection() {
 fn old_pages_are_removed_and_the_audit_log_says_how_many() {
     simulate(async {
         let day = Duration::from_secs(86_400);
-        let test_node = TestNode::found_with(NodeConfig { audit_kept: Some(day), ..config() }).await;
+        let test_node = TestNode::found_with(|config| NodeConfig { audit_kept: Some(day), ..config }).await;
         let removes = || test_node.node.audit.remove_old_pages();
         test_node.encrypt("a", b"old").await;
         assert_eq!(removes().await, Ok(None), "nothing is old yet");

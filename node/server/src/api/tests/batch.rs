@@ -231,7 +231,7 @@ fn who_may_use_no_key_is_denied_as_a_whole() {
     simulate(async {
         let test_node = TestNode::found().await;
         let from = test_node.node.next_page();
-        for guest in [&test_node.admin, &Guest::new("stranger")] {
+        for guest in [&test_node.admin, &Person::new("service/stranger")] {
             let req = guest.asks(batch(vec![encrypt("a", b""), encrypt("a", b"")]));
             let denied = test_node.crypto().batch_encrypt(req).await.unwrap_err();
             assert_eq!(denied.code(), tonic::Code::PermissionDenied);

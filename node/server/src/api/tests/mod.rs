@@ -12,45 +12,22 @@ mod unreadable;
 
 use super::Connection;
 use crate::InitRequest;
-use crate::memory::MemoryDisk;
-use crate::node::{Env, Node, NodeConfig, Timings, Unseal};
-use crate::test_cluster::Stopwatch;
+use crate::node::{Node, NodeConfig, Unseal};
+use crate::test_cluster::{Person, TestCluster, simulate};
 use claviger_core::audit::AuditRecord;
-use claviger_core::crypto::SigningKey;
-use claviger_core::feature_level::FeatureLevel;
-use claviger_core::name::{Identity, NodeId};
 use claviger_core::policy::{GrantRecord, KeyGrant};
 use claviger_core::secret::Secret32;
-use claviger_env::disk::BoxFuture;
-use claviger_env::network::{Answer, CallFailed, Frame, Network};
 use claviger_env::runtime;
-use claviger_env::stand_ins::Counted;
 use claviger_proto::v1::{
     self, crypto_client::CryptoClient, keys_client::KeysClient, roles_client::RolesClient, seal_client::SealClient,
 };
-use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, SanType};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tonic::service::Routes;
 use tonic::{Request, Status};
 
-/// A caller with a certificate.
-struct Guest {
-    identity: Identity,
-    der: Arc<[u8]>,
-}
-
-impl Guest {
-    fn new(name: &str) -> Guest {
-        let uri = format!("spiffe://test/claviger/service/{name}");
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        params.subject_alt_names = vec![SanType::URI(uri.as_str().try_into().unwrap())];
-        let signed = params.self_signed(&KeyPair::generate_for(&PKCS_ED25519).unwrap()).unwrap();
-        Guest { identity: uri.parse().unwrap(), der: Arc::from(signed.der().as_ref()) }
-    }
-
+impl Person {
     /// A request on a connection of this caller.
     fn asks<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
@@ -62,21 +39,26 @@ impl Guest {
 /// An initialized and open node with the keys `a`, `b` and `secret`. `admin` is its administrator, and `app` may use
 /// all keys but `secret`.
 struct TestNode {
-    node: Node,
-    admin: Guest,
-    app: Guest,
+    node: Arc<Node>,
+    admin: Person,
+    app: Person,
     /// May decrypt with `a`, and encrypt with `b`.
-    mover: Guest,
+    mover: Person,
 }
 
 impl TestNode {
     async fn found() -> TestNode {
-        TestNode::found_with(config()).await
+        TestNode::found_with(|config| config).await
     }
 
-    async fn found_with(config: NodeConfig) -> TestNode {
-        let (admin, app, mover) = (Guest::new("admin"), Guest::new("app"), Guest::new("mover"));
-        let node = Node::start(env(), config).await.unwrap();
+    async fn found_with(adjust: impl FnOnce(NodeConfig) -> NodeConfig) -> TestNode {
+        let (admin, app, mover) =
+            (Person::new("service/admin"), Person::new("service/app"), Person::new("service/mover"));
+        let cluster = TestCluster::stopped(&[], false, false);
+        let mut alone =
+            NodeConfig { unseal: Unseal::Static(Secret32::copy_from(&[2; 32]).unwrap()), ..cluster.config(1) };
+        alone.addresses.retain(|node, _| node.0 == 1);
+        let node = cluster.start_with(adjust(alone)).await;
         let grants = vec![
             grants(&app, &[("a", true, true), ("b", true, true), ("absent", true, true)]),
             grants(&mover, &[("a", false, true), ("b", true, false)]),
@@ -129,7 +111,7 @@ impl TestNode {
         SealClient::new(self.node.routes()).seal_node(self.admin.asks(v1::SealNodeRequest {})).await.unwrap();
     }
 
-    async fn deny(&self, guest: &Guest) {
+    async fn deny(&self, guest: &Person) {
         let hash = crate::authorizer::read_leaf(&guest.der).unwrap().key_hash.0;
         let req = v1::DenyCertificateRequest { key_hash: hash.to_vec().into(), ..Default::default() };
         RolesClient::new(self.node.routes()).deny_certificate(self.admin.asks(req)).await.unwrap();
@@ -159,7 +141,7 @@ impl TestNode {
     }
 }
 
-fn grants(guest: &Guest, keys: &[(&str, bool, bool)]) -> GrantRecord {
+fn grants(guest: &Person, keys: &[(&str, bool, bool)]) -> GrantRecord {
     let grant = |(key, encrypt, decrypt): &(&str, bool, bool)| KeyGrant {
         tenant: "acme".parse().unwrap(),
         key: Some(key.parse().unwrap()),
@@ -199,53 +181,4 @@ fn told(status: &Status) -> String {
 fn item_told(error: &v1::ItemError) -> String {
     assert!(!error.message.is_empty());
     format!("{:?}: {}", tonic::Code::from(error.code), error.reason)
-}
-
-fn simulate(story: impl Future<Output = ()>) {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_time().start_paused(true).build().unwrap().block_on(story);
-}
-
-fn config() -> NodeConfig {
-    let secret = |byte: u8| Secret32::copy_from(&[byte; 32]).unwrap();
-    NodeConfig {
-        hsm: None,
-        by_peers: false,
-        node: NodeId(1),
-        cluster: "test".parse().unwrap(),
-        region: "here".parse().unwrap(),
-        location: None,
-        addresses: BTreeMap::from([(NodeId(1), "here".into())]),
-        identity: SigningKey::from_seed(secret(1)),
-        founders: vec![],
-        unseal: Unseal::Static(secret(2)),
-        timings: Timings::default(),
-        strict_audit: false,
-        audit_kept: None,
-        reflection: false,
-        version: "test",
-        process: 1,
-        request_wait: Duration::from_secs(5),
-        leader_wait: NodeConfig::LEADER_WAIT,
-        feature_level: FeatureLevel::SUPPORTED,
-        ticket: None,
-    }
-}
-
-fn env() -> Env {
-    Env {
-        disk: Arc::new(MemoryDisk::default()),
-        network: Arc::new(Nobody),
-        clock: Arc::new(Stopwatch(tokio::time::Instant::now())),
-        entropy: Arc::new(Counted(AtomicU64::new(0))),
-    }
-}
-
-/// A network without other nodes.
-struct Nobody;
-
-impl Network for Nobody {
-    fn call(&self, _: &str, _: Frame, _: Duration) -> BoxFuture<'static, Result<Answer, CallFailed>> {
-        Box::pin(async { Err(CallFailed::Unreachable) })
-    }
 }

@@ -24,7 +24,7 @@ struct Line {
 }
 
 impl Line {
-    async fn open(test_node: &TestNode, guest: &Guest) -> Result<Line, Status> {
+    async fn open(test_node: &TestNode, guest: &Person) -> Result<Line, Status> {
         let (asks, frames) = mpsc::channel(16);
         let answers = test_node.crypto().pipeline(guest.asks(ReceiverStream::new(frames))).await?.into_inner();
         Ok(Line { asks, answers })

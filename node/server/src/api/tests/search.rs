@@ -5,7 +5,7 @@ use claviger_proto::v1::audit_client::AuditClient;
 
 impl TestNode {
     /// All records that match, from as many answers as needed, and the number of answers.
-    async fn search(&self, guest: &Guest, search: v1::AuditSearch) -> Result<(Vec<v1::AuditPage>, usize), Status> {
+    async fn search(&self, guest: &Person, search: v1::AuditSearch) -> Result<(Vec<v1::AuditPage>, usize), Status> {
         let (mut records, mut page_token) = (Vec::new(), search.page_token.clone());
         for answers in 1.. {
             let search = Some(v1::AuditSearch { page_token, ..search.clone() });
@@ -38,7 +38,7 @@ impl TestNode {
         records.iter().map(told).collect()
     }
 
-    async fn give(&self, guest: &Guest, kinds: &[v1::RoleKind], keys: &[(&str, bool, bool)]) {
+    async fn give(&self, guest: &Person, kinds: &[v1::RoleKind], keys: &[(&str, bool, bool)]) {
         let grant = |(name, encrypt, decrypt): &(&str, bool, bool)| v1::KeyGrant {
             key: key(name),
             encrypt: *encrypt,
