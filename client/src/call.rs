@@ -203,7 +203,7 @@ impl Client {
         let limit = limit.min(self.shared.connect);
         let opened = match repeat {
             Repeat::Always => line.open(&self.shared.tls, self.shared.connect, limit).await,
-            Repeat::Unsent => line.open_anew(&self.shared.tls, limit).await,
+            Repeat::Unsent => line.open_new(&self.shared.tls, limit).await,
         };
         opened.map_err(|failure| Attempt::unconnected(&failure))
     }

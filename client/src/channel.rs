@@ -79,7 +79,7 @@ impl Line {
     }
 
     /// A new connection, only for this caller.
-    pub(crate) async fn open_anew(&self, tls: &Arc<Renewed>, limit: Duration) -> Dialled {
+    pub(crate) async fn open_new(&self, tls: &Arc<Renewed>, limit: Duration) -> Dialled {
         timeout(limit, dial(&self.endpoint, tls.clone())).await.unwrap_or(Err(ConnectFailed::Late))
     }
 

@@ -156,7 +156,7 @@ async fn ctx<T, F>(
 where
     F: for<'v> FnOnce(Life, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>>,
 {
-    let next = life.node.next_page();
+    let next = life.node.next_audit_record();
     let ctx = life.node.service().ctx(Some(&guest.der), operation);
     let answer = match ctx.known() {
         Ok(ctx) => req(life.clone(), ctx).await,
@@ -184,14 +184,14 @@ fn paged<T>(
     let ((operation, next), written) = (asked, audited.written());
     let answer = audited.into_inner();
     let seals = matches!(operation, Operation::SealNode | Operation::SealAll);
-    let unwritten = seals && life.node.book_failed();
+    let unwritten = seals && life.node.audit_log_failed();
     if unwritten || matches!(answer, Err(Error::Unavailable(UnavailableReason::AuditLogFull))) {
         return answer;
     }
     cluster.board.expect(Invariant::Audit, says_the_same(&answer, written), || {
         format!("node {} answers {operation:?} with {}, and its page says {written}", life.id, OutcomeWord::of(&answer))
     });
-    cluster.audit.answered(&handed(cluster, life, guest, operation, written), &life.node.pages_from(next));
+    cluster.audit.answered(&handed(cluster, life, guest, operation, written), &life.node.audit_records_from(next));
     answer
 }
 
@@ -205,7 +205,7 @@ fn says_the_same<T>(answer: &Result<T, Error>, written: OutcomeWord) -> bool {
 
 /// No item without a page: items that are alike may share one, which counts them.
 fn items_paged(cluster: &TestCluster, life: &Life, guest: &Guest, next: u64, items: &[(Operation, OutcomeWord)]) {
-    let pages = life.node.pages_from(next);
+    let pages = life.node.audit_records_from(next);
     for (nth, (operation, outcome)) in items.iter().enumerate() {
         let alike = |of: &[(Operation, OutcomeWord)]| of.iter().filter(|one| **one == (*operation, *outcome)).count();
         if alike(&items[..nth]) == 0 {

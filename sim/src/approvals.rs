@@ -5,7 +5,7 @@ use crate::api::Errand;
 use crate::dice::Dice;
 use crate::invariants::Invariant;
 use crate::scene::Scene;
-use claviger_core::approval::{ApprovalPolicy, PendingApproval, Petitioned};
+use claviger_core::approval::{ApprovalPolicy, ApprovalRecord, PendingApproval};
 use claviger_core::crypto::sign;
 use claviger_core::decide::{ApproveRequestRequest, IdempotencyKey};
 use claviger_core::name::{KeyHash, NodeId, RequestId};
@@ -79,7 +79,7 @@ pub async fn all_approve(scene: &Arc<Scene>, dice: &Dice, operation: Operation) 
 }
 
 /// Calls of that kind that wait or were carried out, as a node lists them; none where it does not.
-async fn filed(scene: &Arc<Scene>, dice: &Dice, lists: Errand<'_>, operation: Operation) -> Vec<Petitioned> {
+async fn filed(scene: &Arc<Scene>, dice: &Dice, lists: Errand<'_>, operation: Operation) -> Vec<ApprovalRecord> {
     let listed = lists.run(node(scene, dice), |life, ctx| {
         Box::pin(async move { life.node.service().list_approvals(ctx, None).await })
     });

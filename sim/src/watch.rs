@@ -141,7 +141,7 @@ fn materials(scene: &Scene, view: &LedgerView) {
 /// Looks at a node's book.
 fn audit_log(scene: &Scene, life: &Life) {
     let (disk, key) = (scene.cluster.disk(life.id), scene.cluster.public(life.id));
-    let (failed, at) = (life.node.book_failed(), scene.trace.elapsed());
+    let (failed, at) = (life.node.audit_log_failed(), scene.trace.elapsed());
     scene.invariants.audit.look(&Looked { node: life.id, life: life.number, key: &key, disk: &disk, failed, at });
 }
 

@@ -14,7 +14,7 @@ use crate::time::UnixMs;
 const FORMAT: u16 = 1;
 const DOMAIN: &[u8] = b"claviger/v1/approval\0";
 /// Longest request body that can wait for approval, in bytes.
-pub const PETITION_BYTES_MAX: usize = 64 << 10;
+pub const APPROVAL_BYTES_MAX: usize = 64 << 10;
 
 /// Calls for which a policy can require approvals. Calls that stop something (seal, deny, disable) never wait. Resharing and
 /// recovery are not listed because custodians consent to them with their shares.
@@ -155,7 +155,7 @@ impl Canonical for PendingApproval {
         }
         let (lineage, generation, custodians) = (Lineage::read(r)?, r.u64()?, Digest::read(r)?);
         let (nonce, requester, operation) = (r.array()?, Identity::read(r)?, Operation::read(r)?);
-        let (expires, body) = (UnixMs(r.u64()?), r.lp(PETITION_BYTES_MAX)?.to_vec());
+        let (expires, body) = (UnixMs(r.u64()?), r.lp(APPROVAL_BYTES_MAX)?.to_vec());
         Ok(PendingApproval { lineage, generation, custodians, nonce, requester, operation, body, expires })
     }
 }
@@ -192,7 +192,7 @@ impl Canonical for Approval {
 
 /// A pending call with its approvals: the plaintext of its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Petitioned {
+pub struct ApprovalRecord {
     pub petition: PendingApproval,
     /// Sorted by custodian, one for each.
     pub approvals: Vec<Approval>,
@@ -200,10 +200,10 @@ pub struct Petitioned {
     pub done: Option<UnixMs>,
 }
 
-impl Petitioned {
+impl ApprovalRecord {
     /// Adds an approval. A custodian's earlier approval is replaced only if it came with another certificate, which may have been
     /// denied since.
-    pub fn with(mut self, approval: Approval) -> Petitioned {
+    pub fn with(mut self, approval: Approval) -> ApprovalRecord {
         match self.approvals.binary_search_by(|one| one.custodian.cmp(&approval.custodian)) {
             Ok(place) if self.approvals[place].key == approval.key => {}
             Ok(place) => self.approvals[place] = approval,
@@ -213,7 +213,7 @@ impl Petitioned {
     }
 }
 
-impl Canonical for Petitioned {
+impl Canonical for ApprovalRecord {
     fn write(&self, w: &mut Writer) {
         self.petition.write(w);
         w.list(&self.approvals).option(self.done.as_ref());
@@ -222,7 +222,7 @@ impl Canonical for Petitioned {
         let (petition, approvals, done): (_, Vec<Approval>, _) =
             (PendingApproval::read(r)?, r.list(HOLDERS_MAX)?, r.option()?);
         let once = approvals.is_sorted_by(|a, b| a.custodian < b.custodian);
-        if once { Ok(Petitioned { petition, approvals, done }) } else { Err(Malformed::Unknown) }
+        if once { Ok(ApprovalRecord { petition, approvals, done }) } else { Err(Malformed::Unknown) }
     }
 }
 

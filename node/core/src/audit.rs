@@ -10,7 +10,7 @@ pub mod subject;
 
 pub use filter::RecordFilter;
 pub use log_file::{AuditLogWriter, Head, Position, SignedHead};
-pub use reader::{AuditLogBroken, AuditLogReader, AuditLogSummary, AuditLogWhy, verify_book};
+pub use reader::{AuditLogBroken, AuditLogReader, AuditLogSummary, AuditLogWhy, verify_audit_log};
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto;

@@ -249,7 +249,7 @@ impl Keyring {
     }
 
     /// The record key of a request that waits for approvals.
-    pub fn petition_record(&self, id: &RequestId) -> RecordKey {
+    pub fn approval_record(&self, id: &RequestId) -> RecordKey {
         self.tagged(Table::PendingApproval, &no_tenant(Table::PendingApproval).fixed(&id.0))
     }
 
@@ -263,7 +263,7 @@ impl Keyring {
     }
 
     /// The record key of an audit record that travels in a transaction.
-    pub fn page_record(&self, page: &[u8; 16]) -> RecordKey {
+    pub fn audit_record_key(&self, page: &[u8; 16]) -> RecordKey {
         self.tagged(Table::Page, &no_tenant(Table::Page).fixed(page))
     }
 

@@ -282,7 +282,7 @@ fn records_have_their_places_alike() {
         ("grant", ring.grant_record(&user)),
         ("request", ring.request_record(&user, &RequestId([1; 16]))),
         ("material", ring.material_record(&KeyId([2; 16]), 3, &material)),
-        ("page", ring.page_record(&[4; 16])),
+        ("page", ring.audit_record_key(&[4; 16])),
     ];
     for (name, place) in places {
         assert_eq!(place.to_bytes(), bytes(&v["places"][name]), "{name}");

@@ -119,7 +119,7 @@ impl Service {
         let petitions = {
             let (opened, view) = (self.seal.opened()?, self.ledger.view());
             let txn_ctx = opened.txn_ctx(&view, self.env.clock.now());
-            decide::expire_petitions(&txn_ctx, &mut entropy::drbg(&*self.env.entropy))?
+            decide::expire_approvals(&txn_ctx, &mut entropy::drbg(&*self.env.entropy))?
         };
         if let Some(txn) = petitions {
             self.bookkeeping(txn).await?;

@@ -115,7 +115,7 @@ pub enum StartFailed {
     /// The policy does not say who may call this RPC.
     Matrix(String),
     /// The audit log does not verify, or cannot be written.
-    Book(AuditLogFailed),
+    AuditLog(AuditLogFailed),
 }
 
 impl fmt::Display for StartFailed {
@@ -123,7 +123,7 @@ impl fmt::Display for StartFailed {
         match self {
             StartFailed::Ledger(why) => why.fmt(f),
             StartFailed::Matrix(rpc) => write!(f, "no line of the policy's matrix says who may call {rpc}"),
-            StartFailed::Book(why) => write!(f, "the audit book: {why}"),
+            StartFailed::AuditLog(why) => write!(f, "the audit book: {why}"),
         }
     }
 }
@@ -135,7 +135,7 @@ impl StartFailed {
     pub fn is_for_people(&self) -> bool {
         match self {
             StartFailed::Ledger(why) => why.is_for_people(),
-            StartFailed::Book(why) => matches!(why, AuditLogFailed::Broken(_)),
+            StartFailed::AuditLog(why) => matches!(why, AuditLogFailed::Broken(_)),
             StartFailed::Matrix(_) => false,
         }
     }
@@ -173,7 +173,7 @@ impl Node {
             Ok(audit_log) => audit_log,
             Err(why) => {
                 ledger.shutdown().await;
-                return Err(StartFailed::Book(why));
+                return Err(StartFailed::AuditLog(why));
             }
         };
         let service = Arc::new(Service {
@@ -196,7 +196,7 @@ impl Node {
         watcher.bind(&unsealer);
         let health = Health::sealed().await;
         // Logs a problem now, and not only when custodians have met: the node votes and stores data, but will refuse to be opened.
-        let _ = audit.book_holds_its_head(&service.ledger.view());
+        let _ = audit.check_against_head(&service.ledger.view());
         service.announce();
         background::start(&unsealer, health.clone());
         Ok(Node { service, unsealer, audit, membership, health, ended })
@@ -226,13 +226,13 @@ impl Node {
     }
 
     /// The number of the next record in this node's audit log.
-    pub fn next_page(&self) -> u64 {
+    pub fn next_audit_record(&self) -> u64 {
         self.service.audit_log.position().next
     }
 
     /// The records of this node's audit log from number `from` on, as far as they are kept in memory. For the process that runs the node:
     /// this is neither authorised nor recorded.
-    pub fn pages_from(&self, from: u64) -> Vec<AuditRecord> {
+    pub fn audit_records_from(&self, from: u64) -> Vec<AuditRecord> {
         self.service.audit_log.last(from).iter().map(|page| AuditRecord::clone(page)).collect()
     }
 
@@ -242,12 +242,12 @@ impl Node {
     }
 
     /// True if the audit log cannot be written. Requests are refused then, and the health check fails.
-    pub fn book_failed(&self) -> bool {
+    pub fn audit_log_failed(&self) -> bool {
         self.service.audit_log.failed()
     }
 
     /// True if the audit log can only be written again after a restart.
-    pub fn book_needs_restart(&self) -> bool {
+    pub fn audit_log_needs_restart(&self) -> bool {
         self.service.audit_log.needs_restart()
     }
 

@@ -101,7 +101,7 @@ impl Service {
     pub(crate) fn announce(&self) {
         let Some(address) = self.config.addresses.get(&self.config.node) else { return };
         self.ledger.locate(self.config.location.clone());
-        let (line, incarnation) = (self.own_line(), self.ledger.incarnation());
+        let (line, incarnation) = (self.own_member(), self.ledger.incarnation());
         self.ledger.announce(Announcement::make(&line, incarnation, address, &self.config.identity));
     }
 

@@ -76,7 +76,7 @@ pub enum Heard {
 /// What a node has taken of a stream: how many bytes by when, and the number of the page that came next at the newest.
 struct Intake {
     taken: Vec<(usize, Moment)>,
-    next_page: u64,
+    next_audit_record: u64,
 }
 
 impl Intake {
@@ -88,7 +88,7 @@ impl Intake {
 
     /// When the newest came, and the number of the page that came next then.
     fn newest(&self) -> (Moment, u64) {
-        (self.had(usize::MAX), self.next_page)
+        (self.had(usize::MAX), self.next_audit_record)
     }
 }
 
@@ -115,7 +115,7 @@ where
 {
     let (cluster, life, _) = &host;
     let begun = (0, cluster.trace.moment());
-    let intake = Arc::new(Mutex::new(Intake { taken: vec![begun], next_page: life.node.next_page() }));
+    let intake = Arc::new(Mutex::new(Intake { taken: vec![begun], next_audit_record: life.node.next_audit_record() }));
     let (frames, heard) = ends;
     let pieces = pieces((cluster.clone(), life.clone()), req, frames, intake.clone());
     let chunks = match open(&host, operation, pieces).await {
@@ -138,7 +138,7 @@ async fn open<A: StreamStart>(
     operation: Operation,
     pieces: Pieces<A>,
 ) -> Result<Chunks<A::Course, Pieces<A>>, Error> {
-    let (next, service) = (life.node.next_page(), life.node.service());
+    let (next, service) = (life.node.next_audit_record(), life.node.service());
     let ctx = service.ctx(Some(&guest.der), operation);
     let answer = match ctx.known() {
         Ok(ctx) => service.open_chunks(ctx, pieces).await,
@@ -163,7 +163,7 @@ fn pieces<A: StreamStart>(
             let mut intake = intake.lock();
             let sum = intake.taken.last().map_or(0, |(sum, _)| *sum) + piece.as_ref().map_or(0, Vec::len);
             intake.taken.push((sum, cluster.trace.moment()));
-            intake.next_page = life.node.next_page();
+            intake.next_audit_record = life.node.next_audit_record();
             Some((Ok(Piece::Bytes(SecretBytes::take(piece?))), frames))
         }
     });
@@ -203,7 +203,7 @@ fn written_down((cluster, life, guest): &Host, chunk: Operation, (count, next): 
     if matches!(why, Some(Error::Unavailable(UnavailableReason::AuditLogFull))) {
         return;
     }
-    let pages = life.node.pages_from(next);
+    let pages = life.node.audit_records_from(next);
     if count > 0 {
         cluster.audit.items_answered(&handed(cluster, life, guest, chunk, OutcomeWord::Ok), count, &pages);
     }

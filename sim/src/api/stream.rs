@@ -77,7 +77,7 @@ where
 }
 
 async fn open(cluster: &TestCluster, life: &Life, guest: &Guest) -> Result<Pipeline, Error> {
-    let (next, service) = (life.node.next_page(), life.node.service());
+    let (next, service) = (life.node.next_audit_record(), life.node.service());
     let ctx = service.ctx(Some(&guest.der), Operation::Pipeline);
     let answer = match ctx.known() {
         Ok(ctx) => service.open_pipeline(ctx, ()).await,
@@ -102,7 +102,7 @@ fn items(
                 PipelineRequest::Decrypt(_) => Operation::Decrypt,
                 PipelineRequest::ReEncrypt(_) => Operation::ReEncrypt,
             };
-            let noted = (cluster.trace.moment(), operation, life.node.next_page());
+            let noted = (cluster.trace.moment(), operation, life.node.next_audit_record());
             taken.0.lock().insert(item.id, noted);
             Some((Ok(item), frames))
         }

@@ -316,7 +316,7 @@ impl AuditLogReader {
 
 /// Verifies an audit log that is one file, given in chunks of any size. A torn end is not an error, see
 /// [`AuditLogSummary::torn`].
-pub fn verify_book<C: AsRef<[u8]>>(
+pub fn verify_audit_log<C: AsRef<[u8]>>(
     chunks: impl IntoIterator<Item = C>,
     key: &VerifyingKey,
     lineage: Option<Lineage>,

@@ -51,7 +51,7 @@ fn first() -> Position {
 }
 
 fn verify(bytes: &[u8]) -> Result<AuditLogSummary, AuditLogBroken> {
-    verify_book([bytes], &key().public(), Some(OURS))
+    verify_audit_log([bytes], &key().public(), Some(OURS))
 }
 
 fn why(bytes: &[u8]) -> AuditLogWhy {
@@ -154,7 +154,7 @@ fn a_torn_tail_is_no_damage() {
     for zeroes in [1, 8, 9, 5_000] {
         let padded = [&bytes[..last], &vec![0; zeroes]].concat();
         for size in [3, 10_000] {
-            let summary = verify_book(padded.chunks(size), &key().public(), None).unwrap();
+            let summary = verify_audit_log(padded.chunks(size), &key().public(), None).unwrap();
             assert_eq!((summary.whole_bytes, summary.torn), (last as u64, true));
         }
     }
@@ -171,7 +171,7 @@ fn a_record_that_turns_into_zeroes_is_a_torn_tail() {
         let whole = begins.iter().rev().find(|begin| **begin <= cut).copied().unwrap() as u64;
         for to in [cut + 1, bytes.len(), bytes.len() + 5_000] {
             for size in [100, 100_000] {
-                let read = verify_book(left_of(cut, to).chunks(size), &key().public(), None);
+                let read = verify_audit_log(left_of(cut, to).chunks(size), &key().public(), None);
                 assert_eq!(read.map(|summary| (summary.whole_bytes, summary.torn)), Ok((whole, true)), "{cut} to {to}");
             }
         }

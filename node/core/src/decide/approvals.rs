@@ -4,7 +4,7 @@
 
 use super::draft::{Draft, unasked};
 use super::{Decision, IdempotencyKey, TxnContext, TxnMetadata, newest_header};
-use crate::approval::{Approval, ApprovalPolicy, CAN_WAIT, PETITION_BYTES_MAX, PendingApproval, Petitioned};
+use crate::approval::{APPROVAL_BYTES_MAX, Approval, ApprovalPolicy, ApprovalRecord, CAN_WAIT, PendingApproval};
 use crate::codec::Canonical;
 use crate::crypto::sha256;
 use crate::custody::decide::reshare::custodians;
@@ -23,15 +23,15 @@ use crate::sealed_records::read_open;
 use crate::txn::{Precondition, Put, Txn};
 
 /// How long a call waits for approvals, in milliseconds of cluster time.
-pub const PETITION_MS: u64 = 24 * 60 * 60 * 1_000;
+pub const APPROVAL_MS: u64 = 24 * 60 * 60 * 1_000;
 /// How long an approved call is kept after it was carried out, in milliseconds of cluster time; and how many, at most.
-const DONE_MS: u64 = 90 * PETITION_MS;
+const DONE_MS: u64 = 90 * APPROVAL_MS;
 const DONE_MAX: usize = 256;
 /// Calls that wait at the same time: in total, and of one requester.
 const WAITING_MAX: usize = 256;
 const WAITING_OF_ONE_MAX: usize = 16;
 
-const PETITIONS: Collection = Collection { table: Table::PendingApproval, tenant: TenantTag([0; 16]) };
+const PENDING_APPROVALS: Collection = Collection { table: Table::PendingApproval, tenant: TenantTag([0; 16]) };
 const TICKETS: Collection = Collection { table: Table::Ticket, tenant: TenantTag([0; 16]) };
 pub(crate) const POLICY: fn() -> RecordKey = || RecordKey::only(Table::ApprovalPolicy);
 
@@ -91,7 +91,7 @@ pub fn approved<T>(
     if missing > 0 {
         return Err(InvalidRequest::Unapproved(missing, found.petition.number()).into());
     }
-    let done = Petitioned { done: Some(txn_ctx.date()), ..found };
+    let done = ApprovalRecord { done: Some(txn_ctx.date()), ..found };
     also(&mut decision.txn, exact(txn_ctx, place));
     also(&mut decision.txn, Precondition::Exact(RecordKey::only(Table::Keyring), txn_ctx.keyring_version));
     decision.txn.puts.push(txn_ctx.sealed_records().put(place, txn_ctx.view.version(&place), &done.to_bytes(), drbg));
@@ -143,7 +143,7 @@ fn filed(
     holders: &Custodians,
     requested: &Requested<'_>,
     asked: &IdempotencyKey,
-) -> Result<Option<(RecordKey, Petitioned)>, InternalError> {
+) -> Result<Option<(RecordKey, ApprovalRecord)>, InternalError> {
     let wanted = (requested.by, requested.operation, &asked.body[..]);
     for (place, one) in all(txn_ctx)? {
         let PendingApproval { requester, operation, body, .. } = &one.petition;
@@ -159,8 +159,9 @@ fn waiting(
     txn_ctx: &TxnContext<'_>,
     holders: &Custodians,
     number: &RequestId,
-) -> Result<Option<Petitioned>, InternalError> {
-    let found = txn_ctx.sealed_records().read::<Petitioned>(txn_ctx.view, &txn_ctx.keyring.petition_record(number))?;
+) -> Result<Option<ApprovalRecord>, InternalError> {
+    let found =
+        txn_ctx.sealed_records().read::<ApprovalRecord>(txn_ctx.view, &txn_ctx.keyring.approval_record(number))?;
     let Some((found, _)) = found else { return Ok(None) };
     let stands = stands(txn_ctx, holders, &found)?;
     Ok(Some(found).filter(|_| stands))
@@ -168,7 +169,7 @@ fn waiting(
 
 /// True if it can still be approved: it was not carried out and has not expired, and generation and custodians are the
 /// same.
-fn stands(txn_ctx: &TxnContext<'_>, holders: &Custodians, one: &Petitioned) -> Result<bool, InternalError> {
+fn stands(txn_ctx: &TxnContext<'_>, holders: &Custodians, one: &ApprovalRecord) -> Result<bool, InternalError> {
     let PendingApproval { generation, custodians, expires, .. } = &one.petition;
     let same = (*generation, *custodians) == (self::generation(txn_ctx)?, digest(holders));
     Ok(same && one.done.is_none() && txn_ctx.now < *expires)
@@ -178,7 +179,7 @@ fn stands(txn_ctx: &TxnContext<'_>, holders: &Custodians, one: &Petitioned) -> R
 fn count(
     txn_ctx: &TxnContext<'_>,
     holders: &Custodians,
-    found: &Petitioned,
+    found: &ApprovalRecord,
     txn: &mut Txn,
 ) -> Result<usize, InternalError> {
     also(txn, exact(txn_ctx, RecordKey::only(Table::Custodians)));
@@ -214,7 +215,7 @@ fn file(
     holders: &Custodians,
     drbg: &mut Drbg,
 ) -> Result<(Txn, RequestId), Error> {
-    if asked.body.len() > PETITION_BYTES_MAX {
+    if asked.body.len() > APPROVAL_BYTES_MAX {
         return Err(InvalidRequest::TooLong("a call that waits for approvals").into());
     }
     let gone = room(txn_ctx, holders, requested.by)?;
@@ -226,11 +227,11 @@ fn file(
         requester: requested.by.clone(),
         operation: requested.operation,
         body: asked.body.to_vec(),
-        expires: txn_ctx.now.plus_ms(PETITION_MS),
+        expires: txn_ctx.now.plus_ms(APPROVAL_MS),
     };
     let number = petition.number();
-    let filed = Petitioned { petition, approvals: Vec::new(), done: None };
-    let place = txn_ctx.keyring.petition_record(&number);
+    let filed = ApprovalRecord { petition, approvals: Vec::new(), done: None };
+    let place = txn_ctx.keyring.approval_record(&number);
     let put = txn_ctx.sealed_records().put(place, txn_ctx.view.version(&place), &filed.to_bytes(), drbg);
     let preconditions =
         vec![exact(txn_ctx, RecordKey::only(Table::Custodians)), exact(txn_ctx, POLICY()), members(txn_ctx)];
@@ -275,7 +276,7 @@ pub fn approve_request(
     req: &ApproveRequestRequest,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Result<Decision<(Petitioned, usize)>, Error> {
+) -> Result<Decision<(ApprovalRecord, usize)>, Error> {
     let (holders, bearer) = (custodians(txn_ctx.view)?, permit.caller().identity().clone());
     let found = waiting(txn_ctx, &holders, &req.id)?.ok_or(InvalidRequest::NotFound)?;
     if found.petition.requester == bearer {
@@ -290,7 +291,7 @@ pub fn approve_request(
     let mut draft = Draft::by(txn_ctx, &permit);
     draft.rely(&RecordKey::only(Table::Custodians));
     if after != found {
-        draft.put_sealed(txn_ctx.keyring.petition_record(&req.id), &after.to_bytes(), drbg);
+        draft.put_sealed(txn_ctx.keyring.approval_record(&req.id), &after.to_bytes(), drbg);
     }
     let wanted = wanted(txn_ctx, found.petition.operation, &holders)?;
     Ok(draft.finish(metadata, &[], (after, wanted), drbg))
@@ -307,9 +308,9 @@ pub fn withdraw_request(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    let place = txn_ctx.keyring.petition_record(&id);
+    let place = txn_ctx.keyring.approval_record(&id);
     let found =
-        txn_ctx.sealed_records().read::<Petitioned>(txn_ctx.view, &place)?.filter(|(one, _)| one.done.is_none());
+        txn_ctx.sealed_records().read::<ApprovalRecord>(txn_ctx.view, &place)?.filter(|(one, _)| one.done.is_none());
     found.ok_or(InvalidRequest::NotFound)?;
     let mut draft = Draft::by(txn_ctx, &permit);
     draft.delete(place);
@@ -349,47 +350,51 @@ pub fn set_approval_policy(
 
 /// One page of pending approvals, and of calls that were carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Petitions {
+pub struct PendingApprovals {
     /// None: no call needs approvals.
     pub policy: Option<ApprovalPolicy>,
     /// Each with the number of approvals that it needs; none if it cannot be carried out any more. A waiting call has
     /// only its valid approvals.
-    pub petitions: Vec<(Petitioned, Option<usize>)>,
+    pub petitions: Vec<(ApprovalRecord, Option<usize>)>,
     /// Where the next page begins, if there may be one.
     pub next: Option<[u8; 32]>,
 }
 
 /// Up to `limit` pending approvals and calls that were carried out, after `after`.
-pub fn petitions(txn_ctx: &TxnContext<'_>, after: Option<[u8; 32]>, limit: usize) -> Result<Petitions, InternalError> {
-    let found = txn_ctx.view.members(&PETITIONS, after, limit);
+pub fn petitions(
+    txn_ctx: &TxnContext<'_>,
+    after: Option<[u8; 32]>,
+    limit: usize,
+) -> Result<PendingApprovals, InternalError> {
+    let found = txn_ctx.view.members(&PENDING_APPROVALS, after, limit);
     let next = found.last().filter(|_| found.len() == limit).map(|(place, _)| place.tag);
     let policy = policy(txn_ctx)?;
     // Without custodians there are no pending approvals.
     let holders = custodians(txn_ctx.view).ok();
     let read = |(place, record): &(RecordKey, _)| {
-        let one = txn_ctx.sealed_records().value::<Petitioned>(place, record)?;
+        let one = txn_ctx.sealed_records().value::<ApprovalRecord>(place, record)?;
         match &holders {
             Some(holders) if stands(txn_ctx, holders, &one)? => {
                 let needs = wanted(txn_ctx, one.petition.operation, holders)?;
-                let Petitioned { petition, approvals, done } = one;
+                let ApprovalRecord { petition, approvals, done } = one;
                 let counted = approvals.into_iter().map(|one| Ok((counts(txn_ctx, holders, &petition, &one)?, one)));
                 let counted = counted.collect::<Result<Vec<_>, InternalError>>()?;
                 let approvals = counted.into_iter().filter(|(counts, _)| *counts).map(|(_, one)| one).collect();
-                Ok((Petitioned { petition, approvals, done }, Some(needs)))
+                Ok((ApprovalRecord { petition, approvals, done }, Some(needs)))
             }
             Some(_) | None => Ok((one, None)),
         }
     };
     let petitions = found.iter().map(read).collect::<Result<_, InternalError>>()?;
-    Ok(Petitions { policy, petitions, next })
+    Ok(PendingApprovals { policy, petitions, next })
 }
 
 /// Deletes pending approvals that have expired, and calls that were carried out `DONE_MS` ago or are not among the
 /// newest `DONE_MAX`. None if there is nothing to delete.
-pub fn expire_petitions(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn>, InternalError> {
+pub fn expire_approvals(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn>, InternalError> {
     let (mut done, waited): (Vec<_>, Vec<_>) = all(txn_ctx)?.into_iter().partition(|(_, one)| one.done.is_some());
     done.sort_unstable_by_key(|(_, one)| std::cmp::Reverse(one.done));
-    let old = |(at, (place, one)): (usize, (RecordKey, Petitioned))| {
+    let old = |(at, (place, one)): (usize, (RecordKey, ApprovalRecord))| {
         let since = one.done.map_or(0, |done| txn_ctx.now.since_ms(done));
         (at >= DONE_MAX || since >= DONE_MS).then_some(place)
     };
@@ -398,8 +403,8 @@ pub fn expire_petitions(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Opt
     Ok((!gone.is_empty()).then(|| unasked(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), gone, drbg)))
 }
 
-fn all(txn_ctx: &TxnContext<'_>) -> Result<Vec<(RecordKey, Petitioned)>, InternalError> {
-    let found = txn_ctx.view.members(&PETITIONS, None, usize::MAX);
+fn all(txn_ctx: &TxnContext<'_>) -> Result<Vec<(RecordKey, ApprovalRecord)>, InternalError> {
+    let found = txn_ctx.view.members(&PENDING_APPROVALS, None, usize::MAX);
     found.iter().map(|(place, record)| Ok((*place, txn_ctx.sealed_records().value(place, record)?))).collect()
 }
 
@@ -421,7 +426,7 @@ fn exact(txn_ctx: &TxnContext<'_>, place: RecordKey) -> Precondition {
 }
 
 fn members(txn_ctx: &TxnContext<'_>) -> Precondition {
-    Precondition::Members(PETITIONS, txn_ctx.view.members_version(&PETITIONS))
+    Precondition::Members(PENDING_APPROVALS, txn_ctx.view.members_version(&PENDING_APPROVALS))
 }
 
 fn also(txn: &mut Txn, precondition: Precondition) {

@@ -36,7 +36,7 @@ pub fn audit_head(txn_ctx: &TxnContext<'_>, head: &SignedHead, closed: &[RecordK
 
 /// Up to `limit` audit records that travelled in transactions, after the tag `after`, in canonical bytes. After
 /// unsealing, a node adds its own to its audit log if they are missing there.
-pub fn pages_travelled(
+pub fn stored_audit_records(
     txn_ctx: &TxnContext<'_>,
     after: Option<[u8; 32]>,
     limit: usize,

@@ -110,7 +110,7 @@ impl<'d, 'a> Draft<'d, 'a> {
             self.put_sealed(self.request_record(id), &record.to_bytes(), drbg);
         }
         if let Some(page) = &metadata.page {
-            self.put_sealed(self.txn_ctx.keyring.page_record(&txn.0), page, drbg);
+            self.put_sealed(self.txn_ctx.keyring.audit_record_key(&txn.0), page, drbg);
         }
         Decision { txn: self.close(txn), outcome }
     }

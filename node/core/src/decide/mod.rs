@@ -34,10 +34,10 @@ pub use crate::custody::decide::verify_share::{
     ProveShareRequest, Shares, note_opening, prove_share, shares, transcripts,
 };
 pub use approvals::{
-    ApproveRequestRequest, PETITION_MS, Petitions, Requested, Verdict, approve_request, approved, expire_petitions,
-    nothing, petitions, set_approval_policy, withdraw_request,
+    APPROVAL_MS, ApproveRequestRequest, PendingApprovals, Requested, Verdict, approve_request, approved,
+    expire_approvals, nothing, petitions, set_approval_policy, withdraw_request,
 };
-pub use audit::{CLOSED_MAX, audit_head, pages_travelled};
+pub use audit::{CLOSED_MAX, audit_head, stored_audit_records};
 pub use feature_level::raise_feature_level;
 pub(crate) use keys::open_material;
 pub use keys::{
@@ -96,7 +96,7 @@ impl<'a> TxnContext<'a> {
 
     /// Refuses new keys while the cluster might not open again: all custodians must have verified their shares.
     fn accepts_keys(&self) -> Result<(), crate::error::Error> {
-        crate::custody::decide::verify_share::may_be_rested_on(self.view)
+        crate::custody::decide::verify_share::check_shares_verified(self.view)
     }
 
     /// The date to show for a decision made now.

@@ -261,10 +261,10 @@ fn the_page_travels_sealed_in_the_transaction() {
     let clear = |put: &crate::txn::Put| put.value.windows(6).any(|w| w == b"a page");
     assert!(!decision.txn.puts.iter().any(clear));
     cluster.apply(&decision.txn).unwrap();
-    let pages = pages_travelled(&cluster.txn_ctx(), None, 10).unwrap();
+    let pages = stored_audit_records(&cluster.txn_ctx(), None, 10).unwrap();
     assert_eq!(pages.len(), 1);
     assert_eq!(pages[0].1, b"a page without its outcome");
-    assert!(pages_travelled(&cluster.txn_ctx(), Some(pages[0].0.tag), 10).unwrap().is_empty());
+    assert!(stored_audit_records(&cluster.txn_ctx(), Some(pages[0].0.tag), 10).unwrap().is_empty());
 }
 
 #[test]
@@ -550,7 +550,7 @@ fn an_audit_head_replaces_the_one_before_and_ends_closed_pages() {
     let mut cluster = TestCluster::founded();
     let metadata = TxnMetadata { page: Some(b"a page".to_vec()), request: None };
     act(&mut cluster, Do::Create, "invoices", metadata).unwrap();
-    let closed = [pages_travelled(&cluster.txn_ctx(), None, 10).unwrap()[0].0];
+    let closed = [stored_audit_records(&cluster.txn_ctx(), None, 10).unwrap()[0].0];
     let at = Position::first(crate::name::NodeId(1), Some(cluster.lineage));
     let book = AuditLogWriter::begin(at, &mut Vec::new());
     let head = book.sign(&seeded(1), cluster.now, &mut Vec::new());

@@ -86,7 +86,7 @@ fn records_have_places_of_their_own() {
         ring.request_record(&alice, &RequestId([2; 16])),
         ring.material_record(&id, 1, &material),
         ring.material_record(&id, 2, &material),
-        ring.page_record(&[1; 16]),
+        ring.audit_record_key(&[1; 16]),
         ring.buckets_record(),
     ];
     let tags: BTreeSet<[u8; 32]> = places.iter().map(|p| p.tag).collect();

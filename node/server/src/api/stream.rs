@@ -12,20 +12,20 @@ use std::sync::Arc;
 use tonic::{Status, Streaming};
 
 /// Audit records that a tail sends before other long calls of its caller have their turn.
-const PAGES_IN_TURN: usize = 256;
+const RECORDS_IN_TURN: usize = 256;
 
 /// The audit records of a tail and, if it follows the audit log, each new one when it is written.
 pub(super) fn pages(audit: Arc<AuditManager>, tail: Tail) -> impl Stream<Item = Result<NamedRecord, Error>> {
     stream::unfold((audit, tail, 0), |(audit, mut tail, sent)| async move {
         loop {
             if let Some(page) = tail.pages.pop_front() {
-                if sent % PAGES_IN_TURN == 0 {
+                if sent % RECORDS_IN_TURN == 0 {
                     audit.service.long_calls.take_turn(*tail.reader.key_hash()).await;
                 }
                 return Some((Ok(page), (audit, tail, sent + 1)));
             }
             let newest = tail.follow.as_mut()?;
-            match audit.pages_from(&tail.reader, tail.next).await {
+            match audit.audit_records_from(&tail.reader, tail.next).await {
                 Err(end) => return Some((Err(end), (audit, Tail { follow: None, ..tail }, sent))),
                 Ok(found) if found.is_empty() => newest.changed().await.ok()?,
                 Ok(found) => {

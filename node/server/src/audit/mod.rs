@@ -36,7 +36,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The newest audit records that are kept in memory, for readers of the end of the audit log.
-pub const PAGES_KEPT: usize = 1_000;
+pub const RECORDS_KEPT: usize = 1_000;
 /// A new file is begun at this size.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Initial size of the buffer for an audit record: enough for one about one key.
@@ -77,7 +77,7 @@ pub struct AuditLog {
     group_commit: GroupCommit,
     flood: Flood,
     allowance: allowance::RecordAllowance,
-    pub(crate) closed: Mutex<manager::ClosedPages>,
+    pub(crate) closed: Mutex<manager::ClosedRecords>,
     /// The head that the files were last searched for, as number and hash of its audit record, and whether they had it.
     searched: Mutex<Option<((u64, Digest), bool)>>,
 }
@@ -97,7 +97,7 @@ struct Writing {
     failed: Option<DiskFailed>,
     /// Set by a failed write that left nothing on the disk. The write is tried again.
     outage: Option<Outage>,
-    /// The newest audit records, [`PAGES_KEPT`] at most.
+    /// The newest audit records, [`RECORDS_KEPT`] at most.
     last: VecDeque<Arc<AuditRecord>>,
     intents: BTreeSet<Digest>,
 }
@@ -420,7 +420,7 @@ fn gather(pages: &mut Vec<AuditRecord>, page: AuditRecord) {
 }
 
 fn keep<P>(last: &mut VecDeque<P>, page: P) {
-    if last.len() == PAGES_KEPT {
+    if last.len() == RECORDS_KEPT {
         last.pop_front();
     }
     last.push_back(page);

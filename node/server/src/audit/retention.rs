@@ -13,25 +13,25 @@ const BEGINNING_BYTES: usize = 4 << 10;
 pub struct OldFiles {
     names: Vec<String>,
     /// Number of the last audit record in these files. The first has number 1, so this many are gone after the removal.
-    pub last_page: u64,
+    pub last_record: u64,
 }
 
 impl AuditLog {
     /// Files whose audit records are all from `time` or before, and numbered below `head`. Never the newest file.
     pub fn old_files(&self, time: UnixMs, head: u64, key: &SigningKey) -> Result<Option<OldFiles>, AuditLogFailed> {
         let names = reopen::names(&*self.disk)?;
-        let mut old = OldFiles { names: Vec::new(), last_page: 0 };
+        let mut old = OldFiles { names: Vec::new(), last_record: 0 };
         for pair in names.windows(2) {
             // All audit records of a file are older than the first of the next file.
-            match first_page(&*self.disk, &pair[1], key)? {
+            match first_record(&*self.disk, &pair[1], key)? {
                 Some(next) if next.time <= time && next.number <= head => {
                     old.names.push(pair[0].clone());
-                    old.last_page = next.number - 1;
+                    old.last_record = next.number - 1;
                 }
                 Some(_) | None => break,
             }
         }
-        Ok((old.last_page > 0).then_some(old))
+        Ok((old.last_record > 0).then_some(old))
     }
 
     /// Removes files, oldest first, so that a failure leaves no gap between the others.
@@ -43,7 +43,7 @@ impl AuditLog {
     /// Begins a new file if the newest has audit records from `time` or before: only whole files can be removed.
     pub fn begin_file_after(&self, time: UnixMs, key: &SigningKey) -> Result<(), AuditLogFailed> {
         let newest = super::name(self.writing.lock().file_number);
-        if first_page(&*self.disk, &newest, key)?.is_some_and(|page| page.time <= time) {
+        if first_record(&*self.disk, &newest, key)?.is_some_and(|page| page.time <= time) {
             let mut writing = self.writing.lock();
             let at = *writing.writer.position();
             writing.turn_over(&*self.disk, at)?;
@@ -53,7 +53,11 @@ impl AuditLog {
 }
 
 /// The first audit record of a file. None if it has none yet.
-pub(super) fn first_page(disk: &dyn Disk, name: &str, key: &SigningKey) -> Result<Option<AuditRecord>, AuditLogFailed> {
+pub(super) fn first_record(
+    disk: &dyn Disk,
+    name: &str,
+    key: &SigningKey,
+) -> Result<Option<AuditRecord>, AuditLogFailed> {
     let beginning = disk.open(name)?.read_at(0, BEGINNING_BYTES)?;
     let (mut reader, mut first) = (AuditLogReader::new(key.public(), None), None);
     let read = reader.feed(&beginning, &mut |page| {

@@ -1,6 +1,6 @@
 //! Searches the files of the audit log. One answer reads a bounded part of them, and says where the next one continues.
 
-use super::retention::first_page;
+use super::retention::first_record;
 use super::{AuditLog, AuditLogFailed, name, reopen};
 use claviger_core::audit::{AuditLogReader, AuditRecord, Position, RecordFilter};
 use claviger_core::codec::{Canonical, Malformed, Reader, Writer};
@@ -134,7 +134,7 @@ fn first_file(disk: &dyn Disk, since: Option<UnixMs>, key: &SigningKey) -> Resul
     let Some(since) = since else { return Ok(0) };
     let since = UnixMs(since.0.saturating_sub(SET_BACK_MS));
     for number in reopen::numbers(disk)?.into_iter().rev() {
-        if first_page(disk, &name(number), key)?.is_some_and(|page| page.time <= since) {
+        if first_record(disk, &name(number), key)?.is_some_and(|page| page.time <= since) {
             return Ok(number);
         }
     }

@@ -229,7 +229,8 @@ fn where_there_is_no_room_for_another_file_the_last_one_is_gone_on_with() {
 fn only_files_with_nothing_young_and_nothing_of_the_ledgers_head_may_go() {
     let disk = Arc::new(Shelf::written(&[6]).0);
     let audit_log = AuditLog::on(disk.clone(), NodeId(1), &key()).unwrap();
-    let last = |time: u64, head: u64| audit_log.old_files(UnixMs(time), head, &key()).unwrap().map(|old| old.last_page);
+    let last =
+        |time: u64, head: u64| audit_log.old_files(UnixMs(time), head, &key()).unwrap().map(|old| old.last_record);
     assert_eq!([last(0, 6), last(1, 2), last(1, 3), last(1, 4), last(1, 6)], [None, None, Some(2), Some(2), Some(4)]);
     audit_log.remove(&audit_log.old_files(UnixMs(1), 6, &key()).unwrap().unwrap()).unwrap();
     audit_log.write(page()).unwrap();

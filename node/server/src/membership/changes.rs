@@ -109,7 +109,7 @@ impl Membership {
     /// How long the node takes to report its status; none if it does not answer or cannot take part.
     async fn answers_after(&self, node: NodeId) -> Option<Duration> {
         let asked = runtime::now();
-        let seen = self.service.look_at(node).await;
+        let seen = self.service.node_status(node).await;
         seen.takes_part().then(|| runtime::now().since(asked))
     }
 
@@ -120,7 +120,7 @@ impl Membership {
         let deadline = runtime::now() + CONFIRM_WAIT;
         let mut left: BTreeSet<NodeId> = present.into_iter().filter(|node| *node != self.service.config.node).collect();
         loop {
-            let asked = join_all(left.iter().map(|node| self.service.look_at(*node))).await;
+            let asked = join_all(left.iter().map(|node| self.service.node_status(*node))).await;
             let knows = asked.iter().filter(|node| node.said.as_ref().is_some_and(|said| said.links >= links));
             let knows: BTreeSet<NodeId> = knows.map(|node| node.node).collect();
             left.retain(|node| !knows.contains(node));

@@ -48,7 +48,7 @@ impl Membership {
         if roster.is_none() {
             all.extend(self.service.config.addresses.keys());
         }
-        let nodes = join_all(all.into_iter().map(|node| self.service.look_at(node))).await;
+        let nodes = join_all(all.into_iter().map(|node| self.service.node_status(node))).await;
         let roster_epoch = roster.map_or(0, |roster| roster.epoch);
         let feature_level = FeatureLevel::of(&view);
         Ok(ClusterView {

@@ -21,7 +21,7 @@ impl Membership {
         else {
             return Ok(());
         };
-        let members = join_all(roster.present().into_iter().map(|node| self.service.look_at(node))).await;
+        let members = join_all(roster.present().into_iter().map(|node| self.service.node_status(node))).await;
         let read = |node: NodeView| node.said.map(|said| FeatureLevel::reported(said.feature_level));
         let all: Option<Vec<_>> = members.into_iter().map(read).collect();
         let Some(to) = all.and_then(|all| all.into_iter().min()) else { return Ok(()) };

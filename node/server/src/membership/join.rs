@@ -64,7 +64,7 @@ impl Membership {
     /// config again.
     async fn join_at(&self, ticket: &Ticket, seed: &Seed) -> Result<(), String> {
         let met = self.meet(ticket, seed).await?;
-        if !has(&met, &self.service.own_line()) {
+        if !has(&met, &self.service.own_member()) {
             self.show(ticket, seed, &met).await?;
         }
         let met = self.meet(ticket, seed).await?;
@@ -92,7 +92,7 @@ impl Membership {
     }
 
     fn request(&self, ticket: &Ticket) -> peer::JoinRequest {
-        let line = self.service.own_line();
+        let line = self.service.own_member();
         let signature = crypto::sign(&self.service.config.identity, &signed_bytes(&ticket.digest(), &line));
         peer::JoinRequest {
             lineage: ticket.lineage.0.to_vec().into(),
@@ -124,7 +124,7 @@ impl Membership {
         }
         let (secret, line) = read(&asked, &from).ok_or("the request is not signed by the node that it names")?;
         let let_in = self.let_in(&secret, &line).await;
-        self.page_join(&let_in)?;
+        self.record_join(&let_in)?;
         let_in.map_err(|why| match why {
             Error::InvalidRequest(InvalidRequest::NotFound) => NO_TICKET.to_owned(),
             why => why.to_string(),
@@ -154,11 +154,11 @@ impl Membership {
     }
 
     /// Records a join as a change of the member's role by the administrator that created the ticket.
-    fn page_join(&self, let_in: &Result<Option<Identity>, Error>) -> Result<(), String> {
+    fn record_join(&self, let_in: &Result<Option<Identity>, Error>) -> Result<(), String> {
         let caller = let_in.as_ref().ok().cloned().flatten();
-        let page = AuditRecord::bare(self.service.config.node, self.service.env.clock.now(), OutcomeWord::of(let_in));
-        let page = AuditRecord { caller, operation: Some(Operation::SetMemberRole), ..page };
-        self.service.audit_log.write(page).map_err(|_| Error::from(UnavailableReason::AuditLogFull).to_string())
+        let record = AuditRecord::bare(self.service.config.node, self.service.env.clock.now(), OutcomeWord::of(let_in));
+        let record = AuditRecord { caller, operation: Some(Operation::SetMemberRole), ..record };
+        self.service.audit_log.write(record).map_err(|_| Error::from(UnavailableReason::AuditLogFull).to_string())
     }
 }
 

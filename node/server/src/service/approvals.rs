@@ -2,8 +2,8 @@
 
 use super::change::{ATTEMPTS_MAX, Replay, RequestStamp};
 use super::{ReadOptions, RequestContext, Service};
-use claviger_core::approval::{ApprovalPolicy, Petitioned};
-use claviger_core::decide::{self, ApproveRequestRequest, Petitions, Requested, Verdict};
+use claviger_core::approval::{ApprovalPolicy, ApprovalRecord};
+use claviger_core::decide::{self, ApproveRequestRequest, PendingApprovals, Requested, Verdict};
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::member_list::Custodians;
 use claviger_core::name::RequestId;
@@ -19,7 +19,7 @@ const PAGE: usize = 32;
 /// The pending calls, with what a custodian's tool needs to verify them.
 pub struct Approvals {
     /// Pending calls, and those that were carried out.
-    pub petitions: Petitions,
+    pub petitions: PendingApprovals,
     /// The custodians that may approve; none if the cluster is not opened by custodians.
     pub custodians: Option<Custodians>,
     /// Proves the cluster config.
@@ -28,7 +28,7 @@ pub struct Approvals {
     pub sequence: u64,
 }
 
-impl Replay for (Petitioned, usize) {
+impl Replay for (ApprovalRecord, usize) {
     /// Approving twice has no further effect, so no answer is kept.
     fn replay(_: &[u8]) -> Option<Self> {
         None
@@ -56,7 +56,7 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: ApproveRequestRequest,
-    ) -> Result<((Petitioned, usize), Version), Error> {
+    ) -> Result<((ApprovalRecord, usize), Version), Error> {
         self.change::<ApproveRequest, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
             decide::approve_request(txn_ctx, permit, &req, stamp, drbg)
         })

@@ -48,7 +48,7 @@ impl Service {
     }
 
     /// An audit record, not written yet. While the node is sealed there is no key for the HMAC, so the record names no key.
-    pub(crate) fn page(&self, entry: &Entry<'_>) -> AuditRecord {
+    pub(crate) fn audit_record(&self, entry: &Entry<'_>) -> AuditRecord {
         let opened = self.seal.opened().ok();
         let tag = |name: &KeyName| opened.as_ref().map(|opened| opened.tags.of(&opened.keyring, name));
         let tag_text = |text: &String| opened.as_ref().map(|opened| opened.tags.of_text(&opened.keyring, text));
@@ -70,24 +70,26 @@ impl Service {
     }
 
     /// Records a share that a peer relayed to the unseal ceremony on this node.
-    pub(crate) fn page_relayed<T>(&self, bearer: &Identity, taken: &Result<T, Error>) -> Result<(), Error> {
-        let page = self.page(&Entry { outcome: OutcomeWord::of(taken), ..Entry::own(Operation::OfferShare) });
+    pub(crate) fn record_relayed_share<T>(&self, bearer: &Identity, taken: &Result<T, Error>) -> Result<(), Error> {
+        let record = self.audit_record(&Entry { outcome: OutcomeWord::of(taken), ..Entry::own(Operation::OfferShare) });
         self.audit_log
-            .write(AuditRecord { caller: Some(bearer.clone()), ..page })
+            .write(AuditRecord { caller: Some(bearer.clone()), ..record })
             .map_err(|_| UnavailableReason::AuditLogFull.into())
     }
 
     /// Records that a peer was given the root key on request. Only this node's audit log is sure to hold this.
-    pub(crate) fn page_root_given(&self, key: &VerifyingKey) -> Result<(), Error> {
-        let page = self.page(&Entry { outcome: OutcomeWord::RootGiven, ..Entry::own(Operation::BeginUnseal) });
+    pub(crate) fn record_root_given(&self, key: &VerifyingKey) -> Result<(), Error> {
+        let record =
+            self.audit_record(&Entry { outcome: OutcomeWord::RootGiven, ..Entry::own(Operation::BeginUnseal) });
         let key_hash = Some(KeyHash(sha256(&[&key.0]).0));
-        self.audit_log.write(AuditRecord { key_hash, ..page }).map_err(|_| UnavailableReason::AuditLogFull.into())
+        self.audit_log.write(AuditRecord { key_hash, ..record }).map_err(|_| UnavailableReason::AuditLogFull.into())
     }
 
     /// Records that this node was opened. If the audit log cannot be written, the node is open but refuses requests.
-    pub(crate) fn page_opening(&self, by: OpenedBy) {
-        let page = self.page(&Entry { outcome: OutcomeWord::Opened(by), ..Entry::own(Operation::BeginUnseal) });
-        if let Err(why) = self.audit_log.write(page) {
+    pub(crate) fn record_opening(&self, by: OpenedBy) {
+        let record =
+            self.audit_record(&Entry { outcome: OutcomeWord::Opened(by), ..Entry::own(Operation::BeginUnseal) });
+        if let Err(why) = self.audit_log.write(record) {
             tracing::error!(%why, "the opening of the node is not in the audit book yet");
         }
     }

@@ -156,7 +156,7 @@ impl Service {
         pieces: P,
         admitted: Admitted,
     ) -> Chunks<C, P> {
-        let ctx = self.visit_of_chunks(&caller, C::CHUNK);
+        let ctx = self.chunk_stream_ctx(&caller, C::CHUNK);
         ctx.is_about(Keys::one(&name));
         let mut stopping = self.stopping.subscribe();
         let stopped = async move { stopping.until(|stops| stops.then_some(())).await };

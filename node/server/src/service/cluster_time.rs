@@ -59,7 +59,7 @@ impl Service {
     /// The latest time that the clocks of most voters have reached. A voter that does not answer counts as 0. None if most do not answer.
     async fn time_of_most(&self) -> Option<UnixMs> {
         let members = self.ledger.status().members;
-        let voters = members.into_iter().filter(|(_, votes)| *votes).map(|(node, _)| self.look_at(node));
+        let voters = members.into_iter().filter(|(_, votes)| *votes).map(|(node, _)| self.node_status(node));
         let said: Vec<_> = join_all(voters).await.into_iter().map(|node| node.said).collect();
         let answered = said.iter().flatten().count();
         let clocks = said.iter().map(|said| said.as_ref().map_or(0, |said| said.clock_ms));

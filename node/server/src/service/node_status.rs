@@ -57,7 +57,7 @@ impl Service {
     }
 
     /// This node's entry in a member list.
-    pub(crate) fn own_line(&self) -> Member {
+    pub(crate) fn own_member(&self) -> Member {
         let (node, key) = (self.config.node, self.config.identity.public());
         Member { node, key, disk: self.ledger.disk_id(), role: Role::Voter }
     }
@@ -68,7 +68,7 @@ impl Service {
         if self.ledger.vouch(VOUCH_WAIT).await { Ok(()) } else { Err(UnavailableReason::Unproven.into()) }
     }
 
-    pub(crate) async fn look_at(&self, node: NodeId) -> NodeView {
+    pub(crate) async fn node_status(&self, node: NodeId) -> NodeView {
         let (address, own) = (self.ledger.address(node).unwrap_or_default(), self.ledger.status());
         let line = self.ledger.roster().and_then(|roster| roster.member(node).cloned());
         let votes = own.members.iter().find(|(member, _)| *member == node).map(|(_, votes)| *votes);

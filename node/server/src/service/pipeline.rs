@@ -366,7 +366,7 @@ where
 
     fn item(&self, id: u64, req: Box<PipelineRequest>, times: usize, came: Duration) -> (ReadOptions, Item) {
         let Outline { operation, keys, bytes, read } = req.outline();
-        let ctx = Box::new(self.service.visit_of(&self.caller, operation, came));
+        let ctx = Box::new(self.service.stream_item_ctx(&self.caller, operation, came));
         ctx.is_about(keys);
         (read, Item { id, req, ctx, bytes, times })
     }

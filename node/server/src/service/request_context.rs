@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long after the answer a mutation writes the audit record.
-const PAGE_LATE: Duration = Duration::from_millis(100);
+const RECORD_LATE: Duration = Duration::from_millis(100);
 /// How long the simulator delays an answer: longer than any reading stays valid.
 const HELD_UP: Duration = Duration::from_secs(5);
 /// A call is answered this long before the caller's deadline, so that the caller receives the reason; by half of the caller's time at most.
@@ -133,13 +133,18 @@ impl Service {
     }
 
     /// Begins a request that arrived over a stream, for the caller that opened the stream.
-    pub(crate) fn visit_of(self: &Arc<Self>, caller: &Caller, operation: Operation, came: Duration) -> RequestContext {
+    pub(crate) fn stream_item_ctx(
+        self: &Arc<Self>,
+        caller: &Caller,
+        operation: Operation,
+        came: Duration,
+    ) -> RequestContext {
         self.attempt_at(Ok(caller.clone()), operation, came)
     }
 
     /// Begins the request that stands for all chunks of a stream. Its duration depends on the caller, so it is not measured.
-    pub(crate) fn visit_of_chunks(self: &Arc<Self>, caller: &Caller, operation: Operation) -> RequestContext {
-        let mut ctx = self.visit_of(caller, operation, Duration::ZERO);
+    pub(crate) fn chunk_stream_ctx(self: &Arc<Self>, caller: &Caller, operation: Operation) -> RequestContext {
+        let mut ctx = self.stream_item_ctx(caller, operation, Duration::ZERO);
         ctx.came = None;
         ctx
     }
@@ -324,7 +329,7 @@ impl RequestContext {
         let notes = self.notes.lock();
         let entry = self.entry(&notes, OutcomeWord::Pending);
         // The details are known only later, when the transaction is decided.
-        self.service.page(&Entry { revision: 0, proposed: None, detail: None, ..entry })
+        self.service.audit_record(&Entry { revision: 0, proposed: None, detail: None, ..entry })
     }
 
     /// Notes that an earlier attempt of the same request succeeded. Anything that this one proposed was refused.
@@ -341,25 +346,25 @@ impl RequestContext {
     /// Writes the audit records of requests that were computed together, in one batch. Requests with equal records share one. If the audit
     /// log cannot be written, each answer becomes an error.
     pub(crate) async fn close_together<T>(service: &Service, made: &mut [Made<T>]) {
-        let mut pages: Vec<AuditRecord> = Vec::new();
+        let mut records: Vec<AuditRecord> = Vec::new();
         let mut first_of: Vec<usize> = Vec::new();
         for n in 0..made.len() {
             made[n].ctx.closed = true;
             let (ctx, outcome) = (&made[n].ctx, made[n].outcome());
             match first_of.iter().position(|first| made[*first].is_like(&made[n])) {
-                Some(alike) => pages[alike].count += 1,
+                Some(alike) => records[alike].count += 1,
                 None => {
                     first_of.push(n);
-                    pages.push(ctx.page(&ctx.notes.lock(), outcome));
+                    records.push(ctx.record(&ctx.notes.lock(), outcome));
                 }
             }
         }
-        for (page, first) in pages.iter().zip(&first_of) {
-            service.metrics.answered(made[*first].ctx.operation, page.outcome, page.count);
+        for (record, first) in records.iter().zip(&first_of) {
+            service.metrics.answered(made[*first].ctx.operation, record.outcome, record.count);
         }
-        let written = match service.audit_log.is_flood(&mut pages, service.now()) {
-            true => service.audit_log.write_with_next_second(pages).await,
-            false => service.audit_log.write_all(pages),
+        let written = match service.audit_log.is_flood(&mut records, service.now()) {
+            true => service.audit_log.write_with_next_second(records).await,
+            false => service.audit_log.write_all(records),
         };
         let written = match written {
             Ok(()) if service.config.strict_audit => service.audit_log.sync().await,
@@ -411,7 +416,7 @@ impl RequestContext {
         let answer = self.overtaken().map_or(answer, |why| Err(Error::Unavailable(why)));
         let outcome = OutcomeWord::of(&answer);
         runtime::spawn(async move {
-            runtime::sleep(PAGE_LATE).await;
+            runtime::sleep(RECORD_LATE).await;
             // The answer is already sent, so an error cannot be returned.
             let _ = self.write(outcome).await;
         });
@@ -420,7 +425,7 @@ impl RequestContext {
 
     /// Shares one write to the file with other requests: a write costs as much as an encryption.
     async fn write(&self, outcome: OutcomeWord) -> Result<(), AuditLogFailed> {
-        self.service.audit_log.write_down(self.pages(outcome), self.service.now()).await?;
+        self.service.audit_log.write_down(self.records(outcome), self.service.now()).await?;
         // Only a transaction that was accepted for certain is closed. Otherwise its stored record stays, and is checked when the node opens
         // again.
         let proposed = self.notes.lock().proposed;
@@ -435,28 +440,28 @@ impl RequestContext {
     ///
     /// A chunk stream that ended well has one record, which counts its chunks. One that failed has a record for the chunks that were sent,
     /// and one for the failure.
-    fn pages(&self, outcome: OutcomeWord) -> Vec<AuditRecord> {
+    fn records(&self, outcome: OutcomeWord) -> Vec<AuditRecord> {
         let notes = self.notes.lock();
         let broke_off = outcome != OutcomeWord::Ok && notes.chunks > 0;
         let own = if broke_off { 1 } else { notes.chunks.max(1) };
-        let mut pages = self.pages_of_items(&notes, outcome);
+        let mut records = self.records_of_items(&notes, outcome);
         if broke_off {
             let through = Entry { outcome: OutcomeWord::Ok, proposed: None, ..self.entry(&notes, outcome) };
-            pages.push(AuditRecord { count: notes.chunks, ..self.service.page(&through) });
+            records.push(AuditRecord { count: notes.chunks, ..self.service.audit_record(&through) });
         }
-        pages.push(AuditRecord { count: own, ..self.page(&notes, outcome) });
-        for page in &pages {
-            self.service.metrics.answered(page.operation.unwrap_or(self.operation), page.outcome, page.count);
+        records.push(AuditRecord { count: own, ..self.record(&notes, outcome) });
+        for record in &records {
+            self.service.metrics.answered(record.operation.unwrap_or(self.operation), record.outcome, record.count);
         }
-        pages.splice(0..0, self.pages_of_details(&notes, outcome));
-        pages
+        records.splice(0..0, self.records_of_details(&notes, outcome));
+        records
     }
 
     /// One record for each detail except the last, which is in the request's own record.
-    fn pages_of_details(&self, notes: &Notes, outcome: OutcomeWord) -> Vec<AuditRecord> {
+    fn records_of_details(&self, notes: &Notes, outcome: OutcomeWord) -> Vec<AuditRecord> {
         let entry = |detail| Entry { detail: Some(detail), proposed: None, ..self.entry(notes, outcome) };
         let others = notes.details.split_last().map_or(&[][..], |(_, others)| others);
-        others.iter().map(|detail| self.service.page(&entry(detail))).collect()
+        others.iter().map(|detail| self.service.audit_record(&entry(detail))).collect()
     }
 
     fn entry<'a>(&'a self, notes: &'a Notes, outcome: OutcomeWord) -> Entry<'a> {
@@ -472,15 +477,15 @@ impl RequestContext {
         }
     }
 
-    fn page(&self, notes: &Notes, outcome: OutcomeWord) -> AuditRecord {
-        self.service.page(&self.entry(notes, outcome))
+    fn record(&self, notes: &Notes, outcome: OutcomeWord) -> AuditRecord {
+        self.service.audit_record(&self.entry(notes, outcome))
     }
 
-    fn pages_of_items(&self, notes: &Notes, whole: OutcomeWord) -> Vec<AuditRecord> {
+    fn records_of_items(&self, notes: &Notes, whole: OutcomeWord) -> Vec<AuditRecord> {
         let of_alike = |alike: Alike| {
             let (operation, outcome) = (alike.operation, alike.outcome);
             let entry = Entry { operation, keys: &alike.keys, proposed: None, ..self.entry(notes, outcome) };
-            AuditRecord { count: alike.count, ..self.service.page(&entry) }
+            AuditRecord { count: alike.count, ..self.service.audit_record(&entry) }
         };
         notes.items.gathered(whole).into_iter().map(of_alike).collect()
     }
@@ -490,7 +495,7 @@ impl Drop for RequestContext {
     fn drop(&mut self) {
         if !self.closed {
             let late: Result<(), Error> = Err(UnavailableReason::Deadline.into());
-            self.service.audit_log.write_down_late(self.pages(OutcomeWord::of(&late)), self.service.now());
+            self.service.audit_log.write_down_late(self.records(OutcomeWord::of(&late)), self.service.now());
             self.took(self.service.now());
         }
     }

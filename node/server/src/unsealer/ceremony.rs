@@ -327,7 +327,7 @@ impl Unsealer {
             return Err(UnavailableReason::HsmAway.into());
         }
         if !self.service.seal.is_open() {
-            self.audit.book_holds_its_head(&self.service.ledger.view())?;
+            self.audit.check_against_head(&self.service.ledger.view())?;
         }
         self.service.believed().await
     }
@@ -339,10 +339,10 @@ impl Unsealer {
         if !self.service.ledger.trusted() || alone {
             return Err(UnavailableReason::Unproven.into());
         }
-        self.audit.book_holds_its_head(view)?;
+        self.audit.check_against_head(view)?;
         self.service.seal.open(root, view)?;
         *self.initialized.lock() = None;
-        self.service.page_opening(by);
+        self.service.record_opening(by);
         tracing::info!(node = self.service.config.node.0, "the node is open");
         Ok(())
     }

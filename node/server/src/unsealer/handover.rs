@@ -250,7 +250,7 @@ impl Unsealer {
         let sealed = self.sealed_root(member, &key, reason)?;
         let give = root_request::Step::Give(peer::Give { sealed_root: sealed.into() });
         if asked_for {
-            self.service.page_root_given(&member.key).map_err(|e| e.to_string())?;
+            self.service.record_root_given(&member.key).map_err(|e| e.to_string())?;
             self.service.metrics.reopened.inc();
             tracing::warn!(
                 node = member.node.0,

@@ -130,7 +130,7 @@ impl Unsealer {
 
     async fn genesis(&self, req: &InitRequest, keyring: &Keyring, drbg: &mut Drbg) -> Result<Genesis, Error> {
         let nonce: [u8; 32] = drbg.fresh().spend();
-        let mut members = vec![self.service.own_line()];
+        let mut members = vec![self.service.own_member()];
         for node in self.service.configured_others() {
             members.push(self.enrolled(node, &nonce).await?);
         }
@@ -298,7 +298,7 @@ impl Unsealer {
             return Err("this node is configured for another cluster or region".into());
         }
         let nonce: [u8; 32] = enrol.nonce.as_ref().try_into().map_err(|_| "the nonce is not of 32 bytes")?;
-        let line = self.service.own_line();
+        let line = self.service.own_member();
         let signature = crypto::sign(&self.service.config.identity, &enrolment_bytes(&nonce, &line));
         Ok(peer::Enrolment {
             node: line.node.0,
@@ -316,7 +316,7 @@ impl Unsealer {
         let genesis = Genesis::from_bytes(&said.genesis).map_err(|e| e.to_string())?;
         let bytes = genesis.signed_bytes();
         let signature = said.signature.as_ref().try_into().map(Signature).map_err(|_| "the signature is cut")?;
-        let own = self.service.own_line();
+        let own = self.service.own_member();
         let ours = genesis.roster.member(own.node) == Some(&own);
         let theirs = genesis.roster.member(from.claims).is_some_and(|m| m.key == from.key);
         let configured = genesis.cluster == self.service.config.cluster && genesis.region == self.service.config.region;

@@ -342,7 +342,7 @@ impl Unsealer {
         }
         let view = self.service.ledger.view();
         // Checked first: otherwise the node could not be opened after its generation has begun.
-        self.audit.book_holds_its_head(&view)?;
+        self.audit.check_against_head(&view)?;
         drop(self.half_by_hsm(&view).await?);
         let proof = self.service.ledger.proof().ok_or(UnavailableReason::NotInitialized)?;
         let end = self.service.ledger.log_end().ok_or(UnavailableReason::NotInitialized)?;
@@ -388,7 +388,7 @@ impl Unsealer {
 
     /// Refuses if a majority of voters is still reachable, or if another survivor has a longer log or a recovery grant.
     async fn is_lost(&self, end: &LogPlace, stay: &BTreeSet<NodeId>) -> Result<(), Error> {
-        let asked = join_all(self.service.ledger.others().into_iter().map(|node| self.service.look_at(node))).await;
+        let asked = join_all(self.service.ledger.others().into_iter().map(|node| self.service.node_status(node))).await;
         let mut reached: BTreeSet<NodeId> = asked.iter().filter(|n| n.takes_part()).map(|n| n.node).collect();
         reached.insert(self.service.config.node);
         // With a recovery grant, this node is the only voter, and so always a majority.
@@ -425,7 +425,7 @@ impl Unsealer {
 
     fn mandate(&self, found: &Found, opener: &Identity, stay: BTreeSet<NodeId>) -> Result<RecoveryGrant, Error> {
         let head = found.chain.head().ok_or(UnavailableReason::NotInitialized)?;
-        let survivor = Member { role: Role::Voter, ..self.service.own_line() };
+        let survivor = Member { role: Role::Voter, ..self.service.own_member() };
         decide::left_alone(&found.chain, &survivor, &stay)?;
         Ok(RecoveryGrant {
             lineage: head.header.lineage,
@@ -469,7 +469,7 @@ impl Unsealer {
     /// Refuses if this node has a recovery grant, but other nodes are back. Nothing has changed for other nodes yet.
     pub(crate) async fn still_alone(&self) -> Result<(), Error> {
         let Some(SignedRecoveryGrant { mandate, .. }) = self.service.ledger.recovery_grant() else { return Ok(()) };
-        self.audit.book_holds_its_head(&self.service.ledger.view())?;
+        self.audit.check_against_head(&self.service.ledger.view())?;
         if mandate.is_rehearsal() {
             return self.is_apart(mandate.lineage).await;
         }
@@ -482,7 +482,7 @@ impl Unsealer {
         if !self.service.ledger.trusted() {
             return Err(UnavailableReason::Unproven.into());
         }
-        self.audit.book_holds_its_head(&self.service.ledger.view())
+        self.audit.check_against_head(&self.service.ledger.view())
     }
 
     /// Begins the generation of this node's recovery grant, if it has one, with the opened root key. No request is served before. All

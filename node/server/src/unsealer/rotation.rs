@@ -43,7 +43,7 @@ impl Unsealer {
     }
 
     pub(super) async fn is_open_there(&self, node: NodeId) -> bool {
-        self.service.look_at(node).await.said.is_some_and(|said| said.seal() == PeerSeal::Open)
+        self.service.node_status(node).await.said.is_some_and(|said| said.seal() == PeerSeal::Open)
     }
 
     /// Gives the new root key to nodes that were away and have sealed themselves. They accept it only if the same shares had opened them

@@ -316,7 +316,7 @@ impl Unsealer {
         let view = reading.view.clone();
         drop(reading);
         let taken = self.take_share(&offer, &view).await;
-        self.service.page_relayed(&offer.bearer, &taken).map_err(|e| e.to_string())?;
+        self.service.record_relayed_share(&offer.bearer, &taken).map_err(|e| e.to_string())?;
         match taken {
             Ok((progress, opened)) => Ok(ceremony_response::Step::Offered(peer::Offered {
                 progress: Some(progress_out(&progress)),

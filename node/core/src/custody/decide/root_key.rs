@@ -85,7 +85,7 @@ impl Turned {
         if !keyring.has_room_for_a_term() {
             return Err(InvalidRequest::TooMany(TERMS).into());
         }
-        let slots = locked_anew(txn_ctx, next, keyring, slots, drbg)?;
+        let slots = relocked(txn_ctx, next, keyring, slots, drbg)?;
         let renewed = keyring.renewed(drbg).with_another_term(txn_ctx.now, drbg);
         let sealed = renewed.seal(next, &txn_ctx.lineage, drbg.fresh());
         let mut header = ClusterConfig {
@@ -137,7 +137,7 @@ impl Turned {
 
 /// Seals `next` to the public half of every slot, as remembered in the keyring. If the slots hold halves of the root
 /// key, all of them get new halves.
-pub(crate) fn locked_anew(
+pub(crate) fn relocked(
     txn_ctx: &TxnContext<'_>,
     next: &Root,
     keyring: &Keyring,

@@ -1,7 +1,7 @@
 //! HSM slots beside the custodians' slot: add, remove, and arm them again after a seal-all, once custodians have
 //! unsealed the cluster.
 
-use super::root_key::{Next, Turned, all_slots, at_will, locked_anew, slots};
+use super::root_key::{Next, Turned, all_slots, at_will, relocked, slots};
 use super::seal::{following, newest_header, place};
 use crate::cluster_config::ClusterConfig;
 use crate::codec::Canonical;
@@ -101,7 +101,7 @@ pub fn add_slot(
     let mut changed = vec![slot.clone()];
     if takes_both(&all) {
         // The new slot gets a half of the root key. The existing halves are not stored, so all slots get new ones.
-        all = locked_anew(txn_ctx, root, &keyring, &all, drbg)?;
+        all = relocked(txn_ctx, root, &keyring, &all, drbg)?;
         changed.clone_from(&all);
     }
     let name = |header: &mut ClusterConfig| header.slots = slots_digest(&all);

@@ -39,8 +39,9 @@ pub fn follow_newest_term(
     let (mut puts, mut bytes, mut next) = (Vec::new(), 0, None);
     for (key, record) in found.iter().filter(|(key, _)| key.table.sealed()) {
         let anew = txn_ctx.keyring.reseal_record(&txn_ctx.lineage, key, &record.value, drbg);
-        let anew =
-            anew.map_err(|_| InternalError("a sealed record does not open, and cannot follow the barrier term"))?;
+        let anew = anew.map_err(|_| {
+            InternalError("a stored record cannot be decrypted, so it cannot be encrypted under the new barrier key")
+        })?;
         let Some(value) = anew else { continue };
         bytes += value.len();
         puts.push(Put { key: *key, value });

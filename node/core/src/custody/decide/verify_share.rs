@@ -122,7 +122,7 @@ pub fn shares(view: &dyn View) -> Result<Shares, Error> {
 ///
 /// # Errors
 /// `SharesUnproven`.
-pub fn may_be_rested_on(view: &dyn View) -> Result<(), Error> {
+pub fn check_shares_verified(view: &dyn View) -> Result<(), Error> {
     if view.record(&RecordKey::only(Table::Custodians)).is_none() {
         return Ok(());
     }

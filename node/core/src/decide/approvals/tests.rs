@@ -103,12 +103,12 @@ fn found(cluster: &TestCluster, body: &str) -> PendingApproval {
     said.map(|(one, _)| one.petition).max_by_key(|one| one.expires).unwrap()
 }
 
-fn signs(cluster: &mut TestCluster, name: &str, petition: &PendingApproval) -> Result<Petitioned, Error> {
+fn signs(cluster: &mut TestCluster, name: &str, petition: &PendingApproval) -> Result<ApprovalRecord, Error> {
     let signature = sign(&seeded(name.len() as u8), &petition.signed_bytes());
     gives(cluster, name, ApproveRequestRequest { id: petition.number(), signature })
 }
 
-fn gives(cluster: &mut TestCluster, name: &str, req: ApproveRequestRequest) -> Result<Petitioned, Error> {
+fn gives(cluster: &mut TestCluster, name: &str, req: ApproveRequestRequest) -> Result<ApprovalRecord, Error> {
     let (mut luck, permit) = (cluster.luck(), cluster.judged(&custodian(name).to_string(), Cluster).unwrap());
     let decision = approve_request(&cluster.txn_ctx(), permit, &req, request(99, name), &mut luck)?;
     cluster.apply(&decision.txn).unwrap();
@@ -182,7 +182,7 @@ fn an_approval_counts_no_more_when_the_certificate_is_denied_that_it_came_with()
     let listed = petitions(&cluster.txn_ctx(), None, 99).unwrap().petitions.remove(0).0;
     assert_eq!(listed.approvals.len(), 1, "what does not count is not shown");
     // The custodian approves again with another certificate.
-    let mut again = Petitioned { approvals: listed.approvals, ..listed };
+    let mut again = ApprovalRecord { approvals: listed.approvals, ..listed };
     for key in [stolen, KeyHash([9; 32])] {
         let (custodian, time) = (custodian("alice"), UnixMs(1));
         again = again.with(Approval { custodian, signature: Signature([1; 64]), time, key });
@@ -260,13 +260,13 @@ fn what_waits_is_bounded_and_forgotten_in_time() {
     assert_eq!(signs(&mut cluster, "bob", &filed[1]).map(drop), Err(InvalidRequest::NotFound.into()));
     let expires = |cluster: &mut TestCluster| {
         let mut luck = cluster.luck();
-        let txn = expire_petitions(&cluster.txn_ctx(), &mut luck).unwrap();
+        let txn = expire_approvals(&cluster.txn_ctx(), &mut luck).unwrap();
         txn.map(|txn| cluster.apply(&txn).unwrap());
         cluster.live(Table::PendingApproval)
     };
     signs(&mut cluster, "bob", &filed[0]).unwrap();
     assert_eq!((asks(&mut cluster, ADMIN, &calls[0]), expires(&mut cluster)), (Ok(()), WAITING_OF_ONE_MAX));
-    cluster.now = cluster.now.plus_ms(PETITION_MS);
+    cluster.now = cluster.now.plus_ms(APPROVAL_MS);
     assert_eq!(signs(&mut cluster, "alice", &filed[2]).map(drop), Err(InvalidRequest::NotFound.into()), "too late");
     assert_eq!(expires(&mut cluster), 1, "what was carried out is kept");
     cluster.now = cluster.now.plus_ms(DONE_MS);

@@ -2,7 +2,7 @@
 
 use super::{Parsed, array, proof_out, stamp, timestamp, wanted};
 use crate::service::{Approvals, RequestStamp};
-use claviger_core::approval::{Approval, ApprovalPolicy, CAN_WAIT, Petitioned};
+use claviger_core::approval::{Approval, ApprovalPolicy, ApprovalRecord, CAN_WAIT};
 use claviger_core::codec::Canonical;
 use claviger_core::decide::ApproveRequestRequest;
 use claviger_core::name::{RequestId, Signature};
@@ -20,7 +20,7 @@ pub(in crate::api) fn list_approvals_done(said: Approvals) -> v1::ListApprovalsR
     let Approvals { petitions, custodians, proof, sequence } = said;
     v1::ListApprovalsResponse {
         policy: petitions.policy.map(policy_out),
-        requests: petitions.petitions.into_iter().map(petitioned_out).collect(),
+        requests: petitions.petitions.into_iter().map(approval_out).collect(),
         next_page_token: petitions.next.map_or_else(Vec::new, |next| next.to_vec()).into(),
         custodians: custodians.map_or_else(Vec::new, |custodians| custodians.to_bytes()).into(),
         proof: Some(proof_out(&proof)),
@@ -33,7 +33,7 @@ fn policy_out(policy: ApprovalPolicy) -> v1::ApprovalPolicy {
     v1::ApprovalPolicy { approvals: policy.approvals().into(), operations }
 }
 
-fn petitioned_out((one, wanted): (Petitioned, Option<usize>)) -> v1::ApprovalRequest {
+fn approval_out((one, wanted): (ApprovalRecord, Option<usize>)) -> v1::ApprovalRequest {
     let approval = |approval: &Approval| v1::Approval {
         custodian: approval.custodian.to_string(),
         signature: approval.signature.0.to_vec().into(),
@@ -53,9 +53,9 @@ pub(in crate::api) fn approve_request(req: v1::ApproveRequestRequest) -> Parsed<
 }
 
 pub(in crate::api) fn approve_request_done(
-    ((one, wanted), revision): ((Petitioned, usize), u64),
+    ((one, wanted), revision): ((ApprovalRecord, usize), u64),
 ) -> v1::ApproveRequestResponse {
-    v1::ApproveRequestResponse { request: Some(petitioned_out((one, Some(wanted)))), revision }
+    v1::ApproveRequestResponse { request: Some(approval_out((one, Some(wanted)))), revision }
 }
 
 pub(in crate::api) fn withdraw_request(mut req: v1::WithdrawRequestRequest) -> Parsed<(RequestId, RequestStamp)> {

@@ -104,7 +104,7 @@ fn old_pages_are_removed_and_the_audit_log_says_how_many() {
     simulate(async {
         let day = Duration::from_secs(86_400);
         let test_node = TestNode::found_with(|config| NodeConfig { audit_kept: Some(day), ..config }).await;
-        let removes = || test_node.node.audit.remove_old_pages();
+        let removes = || test_node.node.audit.remove_old_records();
         test_node.encrypt("a", b"old").await;
         assert_eq!(removes().await, Ok(None), "nothing is old yet");
         let mut removed = 0;
@@ -112,7 +112,7 @@ fn old_pages_are_removed_and_the_audit_log_says_how_many() {
             tokio::time::advance(day).await;
             // Wait until the cluster's clock has followed.
             runtime::sleep(Duration::from_secs(180)).await;
-            let young = test_node.node.next_page();
+            let young = test_node.node.next_audit_record();
             test_node.encrypt("a", b"young").await;
             let (before, _) = audit_log(&test_node);
             removes().await.unwrap();

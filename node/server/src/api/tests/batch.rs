@@ -76,7 +76,7 @@ fn re_encryption_needs_a_right_on_either_key_and_names_both_in_one_page() {
     simulate(async {
         let test_node = TestNode::found().await;
         let (a, b) = (test_node.encrypt("a", b"x").await.ciphertext, test_node.encrypt("b", b"x").await.ciphertext);
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         let mut said = Vec::new();
         for (name, ciphertext, destination) in [("a", &a, "b"), ("a", &a, ""), ("b", &b, "a"), ("b", &b, "")] {
             let req = test_node.mover.asks(re_encrypt(name, ciphertext, destination));
@@ -88,7 +88,7 @@ fn re_encryption_needs_a_right_on_either_key_and_names_both_in_one_page() {
             test_node.pages(from),
             ["1 ReEncrypt of 2 ok", "1 ReEncrypt of 1 denied", "1 ReEncrypt of 2 denied", "1 ReEncrypt of 1 denied"]
         );
-        let pages = test_node.node.pages_from(from);
+        let pages = test_node.node.audit_records_from(from);
         assert_eq!((pages[0].resource, pages[0].destination), (pages[2].destination, pages[2].resource));
         for disabled in ["a", "b"] {
             test_node.disable(disabled).await;
@@ -105,7 +105,7 @@ fn a_bad_item_fails_alone_and_each_is_in_a_page() {
     simulate(async {
         let test_node = TestNode::found().await;
         test_node.disable("b").await;
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         let long = v1::EncryptRequest { plaintext: vec![0; 65_537].into(), ..encrypt("a", b"") };
         let unread = v1::EncryptRequest { read: Some(v1::ReadOptions::default()), ..encrypt("a", b"") };
         let requests = vec![
@@ -145,7 +145,7 @@ fn a_bad_item_fails_alone_and_each_is_in_a_page() {
                 "1 BatchEncrypt of 0 ok"
             ]
         );
-        let revisions: Vec<u64> = test_node.node.pages_from(from).iter().map(|page| page.revision).collect();
+        let revisions: Vec<u64> = test_node.node.audit_records_from(from).iter().map(|page| page.revision).collect();
         assert_eq!(revisions, [done.revision; 8], "one reading for all");
     });
 }
@@ -185,7 +185,7 @@ fn batches_of_a_hundred_keep_their_order() {
 fn refuses_batches_over_their_bounds_as_a_whole() {
     simulate(async {
         let test_node = TestNode::found().await;
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         let megabytes = |items: usize| -> Vec<v1::EncryptRequest> {
             let plaintext = bytes::Bytes::from(vec![0; 65_536]);
             (0..items).map(|_| v1::EncryptRequest { plaintext: plaintext.clone(), ..encrypt("a", b"") }).collect()
@@ -230,7 +230,7 @@ fn the_longest_batch_fits_into_a_message_both_ways() {
 fn who_may_use_no_key_is_denied_as_a_whole() {
     simulate(async {
         let test_node = TestNode::found().await;
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         for guest in [&test_node.admin, &Person::new("service/stranger")] {
             let req = guest.asks(batch(vec![encrypt("a", b""), encrypt("a", b"")]));
             let denied = test_node.crypto().batch_encrypt(req).await.unwrap_err();

@@ -141,7 +141,7 @@ fn what_was_sealed_opens_whatever_its_size_and_pieces() {
     simulate(async {
         let test_node = TestNode::found().await;
         for (bytes, chunks) in [(0, 1), (1, 1), (CHUNK_BYTES, 1), (CHUNK_BYTES + 1, 2), (20 * CHUNK_BYTES, 20)] {
-            let from = test_node.node.next_page();
+            let from = test_node.node.next_audit_record();
             for (there, back) in [(PIECE_BYTES_MAX, 1_000), (9_999, PIECE_BYTES_MAX)] {
                 let stream = test_node.sealed_in(&text(bytes), there).await;
                 assert_eq!(stream.len(), STREAM_HEADER_BYTES + bytes + 16 * chunks);
@@ -204,7 +204,7 @@ fn a_revocation_stops_a_stream_at_its_next_chunk() {
         let test_node = TestNode::found().await;
         let mut flow = Flow::begin(&test_node).await;
         flow.first_chunk().await;
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         test_node.disable("a").await;
         assert_eq!(flow.another().await, "FailedPrecondition: refused: the key is disabled");
         assert_eq!(test_node.pages(from)[1..], ["1 Encrypt of 1 ok", "1 Encrypt of 1 disabled"]);
@@ -247,7 +247,7 @@ fn a_rotation_stops_no_stream_but_a_higher_minimum_does() {
 fn who_has_no_right_begins_no_stream() {
     simulate(async {
         let test_node = TestNode::found().await;
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         let denied = |who: &str, call: &str, name: &str| {
             let (who, key) = (format!("spiffe://test/claviger/service/{who}"), key(name));
             format!("PermissionDenied: denied: {who} may not call {call} for {key}, or there is no such key")
@@ -305,7 +305,7 @@ fn a_stream_that_nobody_uses_is_let_go() {
         let test_node = TestNode::found().await;
         let mut flow = Flow::begin(&test_node).await;
         flow.first_chunk().await;
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         runtime::sleep(Duration::from_millis(STREAM_IDLE_MS_MAX - 1_000)).await;
         flow.send(1).await;
         assert!(futures_util::poll!(Box::pin(flow.answers.message())).is_pending(), "it is taken, and is no chunk");
@@ -363,7 +363,7 @@ fn a_stream_that_nobody_reads_takes_no_more_and_is_let_go() {
             assert!(chunks.next().await.unwrap().is_ok());
         }
         assert!(taken.load(Ordering::Relaxed) <= 120, "a few chunks ahead at most");
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         runtime::sleep(Duration::from_millis(STREAM_IDLE_MS_MAX + 1)).await;
         assert_eq!(test_node.pages(from), ["100 Encrypt of 1 ok", "1 Encrypt of 1 deadline"]);
         assert_eq!(chunks.next().await.unwrap().err(), Some(Error::from(UnavailableReason::Deadline)));
@@ -396,7 +396,7 @@ fn a_caller_who_leaves_has_a_page_and_makes_room() {
             chunks_of(&test_node, stream::pending()).await.err(),
             Some(Error::from(UnavailableReason::Overloaded))
         );
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         drop(held.pop());
         assert_eq!(test_node.pages(from), ["1 Encrypt of 1 deadline"]);
         assert!(chunks_of(&test_node, stream::pending()).await.is_ok());

@@ -137,7 +137,7 @@ impl TestNode {
             let operation = page.operation.map_or("", |operation| operation.word());
             format!("{} {operation} of {} {}", page.count, keys(page), page.outcome)
         };
-        self.node.pages_from(from).iter().map(told).collect()
+        self.node.audit_records_from(from).iter().map(told).collect()
     }
 }
 

@@ -64,7 +64,7 @@ fn every_item_is_answered_by_its_id_and_the_stream_goes_on() {
         let test_node = TestNode::found().await;
         let ciphertext = test_node.encrypt("a", b"in confidence").await.ciphertext;
         test_node.rotate("a").await;
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         let mut line = Line::open(&test_node, &test_node.app).await.unwrap();
         line.send(7, Ask::Encrypt(encrypt("a", b"x"))).await;
         line.send(3, Ask::Decrypt(decrypt("a", &ciphertext))).await;
@@ -114,14 +114,14 @@ fn items_that_are_alike_share_a_page_and_others_do_not() {
     simulate(async {
         let test_node = TestNode::found().await;
         let Line { asks, answers } = Line::open(&test_node, &test_node.app).await.unwrap();
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         for (id, name) in ["a", "b", "a", "absent", "a", "secret", "b", "absent"].into_iter().enumerate() {
             let req = Some(Ask::Encrypt(encrypt(name, b"x")));
             asks.send(v1::PipelineRequest { id: id as u64, ask: req }).await.unwrap();
         }
         drop(asks);
         assert_eq!(answers.count().await, 8);
-        let pages = test_node.node.pages_from(from);
+        let pages = test_node.node.audit_records_from(from);
         let keys: BTreeSet<_> =
             pages.iter().map(|page| (page.resource.map(|tag| tag.tag), page.outcome.to_string())).collect();
         assert_eq!((pages.len(), keys.len()), (4, 4), "a page for each key, since here each has its outcome");
@@ -219,7 +219,7 @@ fn a_node_that_stops_answers_what_it_has_and_ends_the_stream() {
 fn who_may_use_no_key_opens_no_stream() {
     simulate(async {
         let test_node = TestNode::found().await;
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         assert!(Line::open(&test_node, &test_node.admin).await.is_err());
         assert_eq!(test_node.pages(from), ["1 Pipeline of 0 denied"]);
     });
@@ -308,7 +308,7 @@ fn a_stream_whose_answers_are_not_read_ends_with_the_reason() {
             runtime::sleep(almost).await;
         }
         assert!(answers.next().await.unwrap().is_ok(), "it was read slowly, and in time");
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         runtime::sleep(almost + Duration::from_millis(2)).await;
         assert!(!test_node.pages(from).is_empty(), "its items were let go");
         let why = answers.next().await.unwrap().err().unwrap();
@@ -362,12 +362,12 @@ fn items_of_a_stream_that_is_gone_have_pages() {
     simulate(async {
         let test_node = TestNode::found().await;
         let (mut answers, _) = endless(&test_node, 0, 0).await;
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         assert!(futures_util::poll!(answers.next()).is_pending());
         drop(answers);
         assert_eq!(test_node.pages(from), vec!["1 Encrypt of 1 deadline"; PIPELINE_ITEMS_MAX]);
         let (mut answers, _) = endless(&test_node, 0, 2_000).await;
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         assert!(answers.next().await.unwrap().unwrap().outcome.into_inner().is_ok());
         drop(answers);
         let done = vec![format!("{ITEMS_TOGETHER} Encrypt of 1 ok")];

@@ -19,7 +19,7 @@ impl TestNode {
 fn refuses_what_cannot_be_read_with_a_reason_and_a_record() {
     simulate(async {
         let test_node = TestNode::found().await;
-        let from = test_node.node.next_page();
+        let from = test_node.node.next_audit_record();
         // A field that ends before its length, and a prefix that announces one byte more than 4 MiB.
         for (message, told, reason) in [
             ("\0\0\0\0\u{1}\n", "wanted a message as the .proto files of claviger.v1 describe it", "bad_request"),

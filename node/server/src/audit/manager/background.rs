@@ -20,16 +20,16 @@ impl AuditManager {
     /// Each task ends when the node is dropped.
     pub(crate) fn start(self: &Arc<Self>) {
         let service = &self.service;
-        task(sync_book(Arc::downgrade(service)));
-        task(look_after_book(Arc::downgrade(service)));
-        task(sign_book(Arc::downgrade(self)));
+        task(sync_log(Arc::downgrade(service)));
+        task(maintain_log(Arc::downgrade(service)));
+        task(sign_log(Arc::downgrade(self)));
         if service.config.audit_kept.is_some() {
-            task(remove_old_pages(Arc::downgrade(self)));
+            task(remove_old_records(Arc::downgrade(self)));
         }
     }
 }
 
-async fn sync_book(service: Weak<Service>) {
+async fn sync_log(service: Weak<Service>) {
     loop {
         runtime::sleep(SYNC_EVERY).await;
         let Some(service) = service.upgrade() else { return };
@@ -41,7 +41,7 @@ async fn sync_book(service: Weak<Service>) {
 }
 
 /// Writes what waits: merged records, records for which the disk had no room, and the whole file if it was removed.
-async fn look_after_book(service: Weak<Service>) {
+async fn maintain_log(service: Weak<Service>) {
     let mut told = None;
     loop {
         runtime::sleep(LOOK_EVERY).await;
@@ -74,7 +74,7 @@ async fn look_after_book(service: Weak<Service>) {
 }
 
 /// Signs the first record after a pause at once, so that a young log can be verified, and later ones together.
-async fn sign_book(audit: Weak<AuditManager>) {
+async fn sign_log(audit: Weak<AuditManager>) {
     let Some(mut newest) = audit.upgrade().map(|audit| audit.service.audit_log.follow()) else { return };
     loop {
         newest.borrow_and_update();
@@ -95,11 +95,11 @@ async fn sign_book(audit: Weak<AuditManager>) {
     }
 }
 
-async fn remove_old_pages(audit: Weak<AuditManager>) {
+async fn remove_old_records(audit: Weak<AuditManager>) {
     loop {
         runtime::sleep(REMOVE_EVERY).await;
         let Some(audit) = audit.upgrade() else { return };
-        if let Err(why) = audit.remove_old_pages().await {
+        if let Err(why) = audit.remove_old_records().await {
             tracing::debug!(%why, "old pages of the audit book wait");
         }
     }

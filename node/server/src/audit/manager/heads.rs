@@ -15,7 +15,7 @@ use std::collections::{BTreeSet, VecDeque};
 /// Most closed records that wait for a signed head.
 const CLOSED_KEPT_MAX: usize = 65_536;
 /// Stored records that are read at once when the node opens.
-const PAGES_AT_ONCE: usize = 256;
+const RECORDS_AT_ONCE: usize = 256;
 
 /// An audit record that was stored with a transaction, and whose outcome is now in the audit log.
 pub(crate) enum Closed {
@@ -28,7 +28,7 @@ pub(crate) enum Closed {
 impl Closed {
     fn place(&self, keyring: &Keyring) -> RecordKey {
         match self {
-            Closed::In(txn) => keyring.page_record(&txn.0),
+            Closed::In(txn) => keyring.audit_record_key(&txn.0),
             Closed::At(place) => *place,
         }
     }
@@ -36,9 +36,9 @@ impl Closed {
 
 /// Closed records that wait until a signed head covers their outcomes. Then they are removed from the ledger.
 #[derive(Default)]
-pub(crate) struct ClosedPages(VecDeque<Closed>);
+pub(crate) struct ClosedRecords(VecDeque<Closed>);
 
-impl ClosedPages {
+impl ClosedRecords {
     /// Adds one. Above the limit the oldest is dropped here, and stays in the ledger until the node opens again.
     pub(crate) fn add(&mut self, page: Closed) {
         if self.0.len() == CLOSED_KEPT_MAX {
@@ -60,7 +60,7 @@ impl ClosedPages {
 impl AuditManager {
     /// Refuses to open the node if its audit log does not match the signed head in the ledger: the log was deleted, or replaced by an older
     /// one.
-    pub(crate) fn book_holds_its_head(&self, view: &LedgerView) -> Result<(), Error> {
+    pub(crate) fn check_against_head(&self, view: &LedgerView) -> Result<(), Error> {
         let place = RecordKey::numbered(Table::AuditHead, self.service.config.node.0);
         let Some(record) = view.record(&place) else { return Ok(()) };
         let head = SignedHead::from_bytes(&record.value).map_err(|_| InternalError("an audit head cannot be read"))?;
@@ -120,23 +120,27 @@ impl AuditManager {
         loop {
             let left = {
                 let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
-                decide::pages_travelled(&opened.txn_ctx(&view, self.service.env.clock.now()), after, PAGES_AT_ONCE)?
+                decide::stored_audit_records(
+                    &opened.txn_ctx(&view, self.service.env.clock.now()),
+                    after,
+                    RECORDS_AT_ONCE,
+                )?
             };
             for (place, page) in &left {
                 let page =
                     AuditRecord::from_bytes(page).map_err(|_| InternalError("a page that travelled cannot be read"))?;
                 if page.node == self.service.config.node {
-                    self.close_page(*place, &page, &held)?;
+                    self.close_record(*place, &page, &held)?;
                 }
             }
             match left.last() {
-                Some((place, _)) if left.len() == PAGES_AT_ONCE => after = Some(place.tag),
+                Some((place, _)) if left.len() == RECORDS_AT_ONCE => after = Some(place.tag),
                 Some(_) | None => return Ok(()),
             }
         }
     }
 
-    fn close_page(&self, place: RecordKey, page: &AuditRecord, held: &BTreeSet<Digest>) -> Result<(), Error> {
+    fn close_record(&self, place: RecordKey, page: &AuditRecord, held: &BTreeSet<Digest>) -> Result<(), Error> {
         let intent = page.intent_hash();
         if !held.contains(&intent) {
             let (outcome, revision) = (OutcomeWord::Ok, self.service.ledger.view().version(&place));

@@ -6,7 +6,7 @@ mod retention;
 mod search;
 mod tail;
 
-pub(crate) use heads::{Closed, ClosedPages};
+pub(crate) use heads::{Closed, ClosedRecords};
 pub(crate) use search::about_key;
 pub use search::{NamedRecord, SearchRequest, Searched, TailRequest};
 pub use tail::Tail;

@@ -18,7 +18,7 @@ const COVERED_WITHIN: Duration = Duration::from_secs(60);
 impl AuditManager {
     /// Removes the files whose records are all older than `[audit] keep_days`. Returns how many records are gone in total, if any were
     /// removed now.
-    pub(crate) async fn remove_old_pages(&self) -> Result<Option<u64>, Error> {
+    pub(crate) async fn remove_old_records(&self) -> Result<Option<u64>, Error> {
         let Some(kept) = self.service.config.audit_kept else { return Ok(None) };
         let key = &self.service.config.identity;
         // By the slower of this node's clock and cluster time, so that a wrong clock cannot remove young records.
@@ -36,14 +36,17 @@ impl AuditManager {
         };
         let outcome = OutcomeWord::Removed;
         let told = AuditRecord {
-            count: old.last_page,
+            count: old.last_record,
             ..AuditRecord::bare(self.service.config.node, self.service.env.clock.now(), outcome)
         };
         self.service.audit_log.write(told).map_err(failed)?;
         self.covered(self.service.audit_log.position().next - 1).await?;
         self.service.audit_log.remove(&old).map_err(failed)?;
-        tracing::info!(pages = old.last_page, "the oldest records of the audit book were removed, as `keep_days` says");
-        Ok(Some(old.last_page))
+        tracing::info!(
+            pages = old.last_record,
+            "the oldest records of the audit book were removed, as `keep_days` says"
+        );
+        Ok(Some(old.last_record))
     }
 
     /// Waits until a signed head of this node's audit log in the ledger covers the record. Without one, the record could be forged.

@@ -1,7 +1,7 @@
 //! Serves readers of the end of the audit log.
 
 use super::{AuditManager, NamedRecord, Searched, TailRequest};
-use crate::audit::PAGES_KEPT;
+use crate::audit::RECORDS_KEPT;
 use crate::service::{Admitted, ReadOptions, RequestContext};
 use claviger_core::audit::Position;
 use claviger_core::error::{Error, UnavailableReason};
@@ -37,7 +37,7 @@ impl AuditManager {
         drop(self.service.permit::<TailAudit>(ctx.caller()?, Cluster, &reading)?);
         drop(reading);
         let newest = self.service.audit_log.position().next;
-        let pages = self.service.audit_log.last(newest.saturating_sub(last.min(PAGES_KEPT) as u64));
+        let pages = self.service.audit_log.last(newest.saturating_sub(last.min(RECORDS_KEPT) as u64));
         let next = pages.last().map_or(newest, |page| page.number + 1);
         let follow = follow.then(|| self.service.audit_log.follow());
         let pages = self.with_names(pages).await?.into();
@@ -45,7 +45,7 @@ impl AuditManager {
     }
 
     /// The records from `next` on, if the caller may still read them. `Behind` if they are no longer in memory: the file has them.
-    pub async fn pages_from(&self, caller: &Caller, next: u64) -> Result<Vec<NamedRecord>, Error> {
+    pub async fn audit_records_from(&self, caller: &Caller, next: u64) -> Result<Vec<NamedRecord>, Error> {
         self.service.answered(Operation::TailAudit)?;
         let limit = self.service.freshness(ReadOptions::default(), self.service.patience()).await;
         let reading = self.service.or_alone(limit.map(|limit| self.service.read_now(limit)))?;
