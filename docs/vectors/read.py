@@ -286,13 +286,21 @@ class Keys:
 
     def key(self, value):
         key = Reader(value)
-        key.format(1)
+        format = key.format(1, 2)
         names = ("id", "tenant", "key", "algorithm", "state", "primary", "min_decrypt", "created", "updated")
         read = (lambda: key.raw(16), key.text, key.text, key.u8, key.u8, key.u32, key.u32, key.u64, key.u64)
         found = {name: one() for name, one in zip(names, read)}
         found["versions"] = key.list(lambda: (key.u32(), key.raw(8), key.u64()))
         found["labels"] = dict(key.list(lambda: (key.text(), key.text())))
         found["name"] = f"tenants/{found['tenant']}/keys/{found['key']}"
+        found["exportable"], found["origins"] = 0, {number: 1 for number, _, _ in found["versions"]}
+        if format == 2:
+            found["exportable"], _, _, _ = key.u8(), key.u8(), key.u64(), key.option(lambda: key.raw(16))
+            for number, _, _ in found["versions"]:
+                found["origins"][number], state = key.u8(), key.u8()
+                key.raw(8 if state >= 3 else 0)
+                if state == 4:
+                    del found["origins"][number]
         assert key.over()
         return found
 
@@ -305,21 +313,25 @@ class Keys:
         epoch = int.from_bytes(self.buckets[2:6], "big")
         wrapped = self.buckets[6 + 80 * bucket :][:80]
         wrapping = su_open(self.epochs[epoch], "claviger/v1/bucket", ctx(self.lineage, u32(epoch), u16(bucket)), wrapped)
-        context = ctx(tenant, key["id"], u32(version), material, u8(key["algorithm"]), u32(12), u8(0), u8(1))
+        kind = u8(key["algorithm"]), u32(12), u8(key["exportable"]), u8(key["origins"][version])
+        context = ctx(tenant, key["id"], u32(version), material, *kind)
         return su_open(wrapping, "claviger/v1/material", context, sealed[2:]), tenant
 
     def decrypt(self, data, pairs):
         """Section 9."""
-        assert data[:5] == b"CLAV\1" and data[5] in (1, 2), "not a ciphertext"
-        key = next(key for key in self.keys if key["id"] == data[8:24])
-        material, tenant = self.material(key, int.from_bytes(data[24:28], "big"), data[28:36])
-        derived = kdf(material, "claviger/v1/message", ctx(data[:68], tenant), 64)
+        assert data[:4] == b"CLAV" and data[4] in (1, 2) and data[5] in (1, 2), "not a ciphertext"
+        version = int.from_bytes(data[24:28], "big")
+        key = next((key for key in self.keys if key["id"] == data[8:24] and version in key["origins"]), None)
+        assert key, "the snapshot has no such key, or the version was destroyed"
+        material, tenant = self.material(key, version, data[28:36])
+        bound = [tenant] if data[4] == 1 else []
+        derived = kdf(material, "claviger/v1/message", ctx(data[:68], *bound), 64)
         assert derived[32:] == data[80:112], "another key or context"
         pairs = sorted((name.encode(), value.encode()) for name, value in pairs)
-        aad = b"claviger/v1/aad\0" + data[:112] + tenant + u32(len(pairs)) + b"".join(lp(n) + lp(v) for n, v in pairs)
+        aad = b"claviger/v1/aad\0" + data[:112] + b"".join(bound) + u32(len(pairs)) + b"".join(lp(n) + lp(v) for n, v in pairs)
         cipher = AESGCM(derived[:32])
         if data[5] == 1:
-            return cipher.decrypt(data[68:80], data[112:], aad)
+            return cipher.decrypt(data[68:80], data[112:], aad if data[4] == 1 else sha256(aad))
         chunks = [data[at : at + 65_552] for at in range(112, len(data), 65_552)]
         last = len(chunks) - 1
         nonces = (data[68:75] + u32(i) + u8(i == last) for i in range(len(chunks)))

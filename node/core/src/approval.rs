@@ -6,6 +6,7 @@
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::{sha256, verify};
 use crate::error::InvalidRequest;
+use crate::feature_level::FeatureLevel;
 use crate::member_list::{CustodianKeys, HOLDERS_MAX};
 use crate::name::{Digest, Identity, KeyHash, Lineage, RequestId, Signature};
 use crate::policy::Operation;
@@ -32,6 +33,11 @@ pub const CAN_WAIT: &[Operation] = &[
     Operation::RemoveSlot,
     Operation::RequireSlots,
     Operation::RotateBarrier,
+    Operation::EnableKeyVersion,
+    Operation::DestroyKeyVersion,
+    Operation::ImportKey,
+    Operation::ExportKeyVersion,
+    Operation::UpdateTenant,
 ];
 
 /// Calls that need approval in a new cluster unless its init request says otherwise. A joining node and an HSM with a new slot
@@ -71,6 +77,15 @@ impl ApprovalPolicy {
         if good { Ok(()) } else { Err(InvalidRequest::BadRequest(wanted)) }
     }
 
+    /// As [`suits`](Self::suits), for a cluster whose members have not yet reported what they read.
+    pub fn suits_new_cluster(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
+        if self.operations.iter().any(|operation| operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE) {
+            let wanted = "no call on key versions, imports or tenants in the first policy: add them with `claviger approval policy`";
+            return Err(InvalidRequest::BadRequest(wanted));
+        }
+        self.suits(threshold, custodians)
+    }
+
     /// How many custodians must approve: at least 1.
     pub fn approvals(&self) -> u8 {
         self.approvals
@@ -79,6 +94,17 @@ impl ApprovalPolicy {
     /// Sorted, without duplicates.
     pub fn operations(&self) -> &[Operation] {
         &self.operations
+    }
+
+    /// True if the call needs approval: it is listed, or it would get around one that is. An administrator who imports a key knows it, and
+    /// needs no role to use it.
+    pub fn covers(&self, operation: Operation) -> bool {
+        let implied_by = match operation {
+            Operation::EnableKeyVersion => Operation::EnableKey,
+            Operation::ImportKey => Operation::SetRole,
+            other => other,
+        };
+        self.operations.contains(&operation) || self.operations.contains(&implied_by)
     }
 
     /// True if `self` requires approval for a call that `other` lets through, or requires more approvals.

@@ -1,8 +1,12 @@
-//! Ciphertext v1: what a caller gets for a plaintext, 128 bytes longer than it. It names its key, version and material in clear,
+//! Ciphertexts: what a caller gets for a plaintext, 128 bytes longer than it. It names its key, version and material in clear,
 //! commits to its message key, and is bound to the caller's context.
 //!
-//! `CLAV`, format 1, suite 1, flags u16 0 | key id 16, version u32, material id 8 | salt 32 | nonce 12 | commitment 32
+//! `CLAV`, format, suite 1, flags u16 0 | key id 16, version u32, material id 8 | salt 32 | nonce 12 | commitment 32
 //! | ciphertext, tag 16. Longer plaintexts are streams, suite 2.
+//!
+//! The material decides the format. Format 1 is bound to the tenant's tag, and so to one cluster. Format 2 is for material that can be
+//! exported or was imported: it has no tenant tag, and hashes the associated data, so that a holder of the material cannot make a
+//! ciphertext that opens under two contexts. Other keys stay with format 1, which older command lines recognize.
 
 mod context;
 mod stream;
@@ -14,7 +18,7 @@ pub use stream::{
 };
 
 use crate::codec::{Malformed, Reader, Writer};
-use crate::crypto::{AeadKey, NONCE_BYTES, TAG_BYTES, equal};
+use crate::crypto::{AeadKey, NONCE_BYTES, TAG_BYTES, equal, sha256};
 use crate::drbg::Fresh;
 use crate::kdf::{self, Ctx, label};
 use crate::material::Material;
@@ -29,6 +33,7 @@ pub const PLAINTEXT_BYTES_MAX: usize = 65_536;
 /// How much longer a ciphertext is than its plaintext, in bytes.
 pub const OVERHEAD_BYTES: usize = HEADER_BYTES + TAG_BYTES;
 
+const FORMATS: [u8; 2] = [1, 2];
 const HEADER_BYTES: usize = 112;
 /// Everything up to the end of the salt. The message key is derived for these bytes.
 const PREFIX_BYTES: usize = 68;
@@ -45,17 +50,20 @@ pub enum Suite {
 }
 
 impl Suite {
-    /// `CLAV`, format 1, suite, flags 0.
-    const fn magic(self) -> [u8; 8] {
-        match self {
-            Suite::Message => *b"CLAV\x01\x01\0\0",
-            Suite::Stream => *b"CLAV\x01\x02\0\0",
-        }
+    /// `CLAV`, format, suite, flags 0.
+    const fn magic(self, format: u8) -> [u8; 8] {
+        let suite = match self {
+            Suite::Message => 1,
+            Suite::Stream => 2,
+        };
+        [b'C', b'L', b'A', b'V', format, suite, 0, 0]
     }
 
     /// Recognizes a ciphertext by its first bytes. A caller that mixes up messages and streams gets a precise error.
     pub fn of(bytes: &[u8]) -> Option<Suite> {
-        [Suite::Message, Suite::Stream].into_iter().find(|suite| bytes.starts_with(&suite.magic()))
+        [Suite::Message, Suite::Stream]
+            .into_iter()
+            .find(|suite| FORMATS.iter().any(|format| bytes.starts_with(&suite.magic(*format))))
     }
 }
 
@@ -74,6 +82,7 @@ impl std::error::Error for Undecryptable {}
 /// The clear part of a ciphertext. Do not trust it before the ciphertext has been opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CiphertextHeader {
+    pub format: u8,
     pub key: KeyId,
     /// From 1.
     pub version: u32,
@@ -89,11 +98,20 @@ pub struct CiphertextHeader {
 impl CiphertextHeader {
     fn read(head: &[u8; HEADER_BYTES], suite: Suite) -> Result<Self, Malformed> {
         let mut r = Reader::new(head);
-        if r.array()? != suite.magic() {
+        let magic: [u8; 8] = r.array()?;
+        if Suite::of(&magic) != Some(suite) {
             return Err(Malformed::Unknown);
         }
         let (key, version, material) = (KeyId(r.array()?), r.u32()?, MaterialId(r.array()?));
-        Ok(CiphertextHeader { key, version, material, salt: r.array()?, nonce: r.array()?, commitment: r.array()? })
+        Ok(CiphertextHeader {
+            format: magic[4],
+            key,
+            version,
+            material,
+            salt: r.array()?,
+            nonce: r.array()?,
+            commitment: r.array()?,
+        })
     }
 }
 
@@ -132,7 +150,8 @@ struct Sealing {
     key: AeadKey,
     commitment: [u8; 32],
     prefix: [u8; PREFIX_BYTES],
-    tenant: TenantTag,
+    /// None in format 2.
+    tenant: Option<TenantTag>,
 }
 
 impl Sealing {
@@ -144,7 +163,8 @@ impl Sealing {
     /// time.
     fn of(material: &Material, header: &CiphertextHeader, suite: Suite) -> Result<Self, Undecryptable> {
         let context = material.context();
-        if (header.key, header.version, header.material) != (context.key, context.version, context.material) {
+        let ours = (format_of(material), context.key, context.version, context.material);
+        if (header.format, header.key, header.version, header.material) != ours {
             return Err(Undecryptable);
         }
         let sealing = Sealing::derive(material, &header.salt, suite);
@@ -153,17 +173,28 @@ impl Sealing {
 
     fn derive(material: &Material, salt: &[u8; 32], suite: Suite) -> Self {
         let context = material.context();
-        let prefix = prefix(suite, context.key, context.version, context.material, salt);
+        let prefix = prefix(suite.magic(format_of(material)), context.key, context.version, context.material, salt);
         let (key, commitment) = message_key(material, &prefix);
-        Sealing { key: AeadKey::new(&key), commitment, prefix, tenant: context.tenant }
+        Sealing { key: AeadKey::new(&key), commitment, prefix, tenant: bound_tenant(material) }
     }
+}
+
+fn format_of(material: &Material) -> u8 {
+    if material.context().is_portable() { 2 } else { 1 }
+}
+
+fn bound_tenant(material: &Material) -> Option<TenantTag> {
+    (format_of(material) == 1).then_some(material.context().tenant)
 }
 
 /// okm64 = KDF(material, "claviger/v1/message", ctx(bytes 0..68, tenant16), 64): key, commitment.
 fn message_key(material: &Material, prefix: &[u8; PREFIX_BYTES]) -> (Secret32, [u8; 32]) {
-    let ctx = Ctx::new().fixed(prefix).fixed(&material.context().tenant.0);
+    let mut ctx = Ctx::new().fixed(prefix);
+    if let Some(tenant) = bound_tenant(material) {
+        ctx = ctx.fixed(&tenant.0);
+    }
     let mut okm = Zeroizing::new([0; 64]);
-    kdf::derive_into(material.key(), label::MESSAGE, ctx.as_slice(), okm.as_mut());
+    kdf::derive_into(&material.key(), label::MESSAGE, ctx.as_slice(), okm.as_mut());
     let (key, commitment) = okm.split_at(32);
     let key = Secret32::copy_from(key).expect("half of 64 bytes");
     (key, commitment.try_into().expect("half of 64 bytes"))
@@ -230,17 +261,23 @@ pub fn decrypt(
 }
 
 /// Bytes 0..68 of a ciphertext.
-fn prefix(suite: Suite, key: KeyId, version: u32, material: MaterialId, salt: &[u8; 32]) -> [u8; PREFIX_BYTES] {
+fn prefix(magic: [u8; 8], key: KeyId, version: u32, material: MaterialId, salt: &[u8; 32]) -> [u8; PREFIX_BYTES] {
     let mut w = Writer::with_room(PREFIX_BYTES);
-    w.raw(&suite.magic()).raw(&key.0).u32(version).raw(&material.0).raw(salt);
+    w.raw(&magic).raw(&key.0).u32(version).raw(&material.0).raw(salt);
     w.into_bytes().try_into().expect("8 and 28 and 32 bytes")
 }
 
-/// Passes the associated data to `used` in one piece: "claviger/v1/aad" 00, bytes 0..112, tenant16, the context. Most contexts
-/// are short, so that this allocates nothing.
-fn with_aad<T>(head: &[u8], tenant: &TenantTag, context: &Context, used: impl FnOnce(&[u8]) -> T) -> T {
-    let context = context.encoded();
-    let parts = [label::AAD.as_str().as_bytes(), &[0], head, &tenant.0, context];
+/// "claviger/v1/aad" 00, bytes 0..112, tenant16 in format 1, the context.
+fn aad_parts<'a>(head: &'a [u8], tenant: &'a Option<TenantTag>, context: &'a Context) -> [&'a [u8]; 5] {
+    [label::AAD.as_str().as_bytes(), &[0], head, tenant.as_ref().map_or(&[], |tenant| &tenant.0), context.encoded()]
+}
+
+/// Passes the associated data of a message to `used` in one piece. Most contexts are short, so that this allocates nothing.
+fn with_aad<T>(head: &[u8], tenant: &Option<TenantTag>, context: &Context, used: impl FnOnce(&[u8]) -> T) -> T {
+    let parts = aad_parts(head, tenant, context);
+    if tenant.is_none() {
+        return used(&sha256(&parts).0);
+    }
     let length = parts.iter().map(|part| part.len()).sum();
     let mut short = [0; AAD_SHORT_BYTES];
     let Some(aad) = short.get_mut(..length) else { return used(&parts.concat()) };

@@ -1,8 +1,10 @@
 //! Errors, by who must act next: the caller changes the request, the caller retries, or an operator looks.
 
+use crate::algorithm::{Algorithm, Purpose};
 use crate::custody::ceremony::{ShareRefused, ShareWhy};
 use crate::name::{BadName, NodeId, RequestId, TxnId};
 use crate::policy::Unauthenticated;
+use crate::time::UnixMs;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -177,6 +179,18 @@ pub enum InvalidRequest {
     SharesUnproven(usize),
     /// Custodians need an HSM to open the cluster, and too few nodes would have one that can.
     LastHsm,
+    /// A field of the request, and what is wrong with it, as the rest of a sentence.
+    BadField(&'static str, &'static str),
+    /// A field of the request, and how many bytes it may have.
+    FieldTooLong(&'static str, usize),
+    WrongPurpose(Algorithm, Purpose),
+    VersionDisabled,
+    DestroyScheduled(UnixMs),
+    Destroyed(UnixMs),
+    Protected,
+    BadSignature,
+    /// The cluster's feature level is too low.
+    NeedsUpgrade,
 }
 
 words! {
@@ -207,6 +221,10 @@ words! {
         LastHsm = 23 "last_hsm",
         /// [`InvalidRequest::Share`], because enough other shares had been accepted.
         ShareNotNeeded = 24 "share_not_needed",
+        DestroyScheduled = 25 "destroy_scheduled",
+        Destroyed = 26 "destroyed",
+        Protected = 27 "protected",
+        BadSignature = 28 "bad_signature",
     }
 }
 
@@ -215,7 +233,11 @@ impl InvalidRequest {
         match self {
             InvalidRequest::AlreadyExists => InvalidRequestKind::AlreadyExists,
             InvalidRequest::NotFound => InvalidRequestKind::NotFound,
-            InvalidRequest::Disabled => InvalidRequestKind::Disabled,
+            InvalidRequest::Disabled | InvalidRequest::VersionDisabled => InvalidRequestKind::Disabled,
+            InvalidRequest::DestroyScheduled(_) => InvalidRequestKind::DestroyScheduled,
+            InvalidRequest::Destroyed(_) => InvalidRequestKind::Destroyed,
+            InvalidRequest::Protected => InvalidRequestKind::Protected,
+            InvalidRequest::BadSignature => InvalidRequestKind::BadSignature,
             InvalidRequest::BelowMinimum => InvalidRequestKind::BelowMinimum,
             InvalidRequest::BadVersion => InvalidRequestKind::BadVersion,
             InvalidRequest::Stale => InvalidRequestKind::Stale,
@@ -224,11 +246,14 @@ impl InvalidRequest {
             InvalidRequest::OwnCertificate => InvalidRequestKind::OwnCertificate,
             InvalidRequest::RequestReused => InvalidRequestKind::RequestReused,
             InvalidRequest::TooMany(_) | InvalidRequest::TooManyInRequest(_) => InvalidRequestKind::TooMany,
-            InvalidRequest::TooLong(_) => InvalidRequestKind::TooLong,
+            InvalidRequest::TooLong(_) | InvalidRequest::FieldTooLong(..) => InvalidRequestKind::TooLong,
             InvalidRequest::BadName(_) | InvalidRequest::BadNameIn(..) => InvalidRequestKind::BadName,
             InvalidRequest::BadRequest(_)
             | InvalidRequest::NeverReached(_)
             | InvalidRequest::Unmet(_)
+            | InvalidRequest::BadField(..)
+            | InvalidRequest::WrongPurpose(..)
+            | InvalidRequest::NeedsUpgrade
             | InvalidRequest::InTheWay(..)
             | InvalidRequest::NotAsked(_)
             | InvalidRequest::NumberServed(_) => InvalidRequestKind::BadRequest,
@@ -252,6 +277,24 @@ impl fmt::Display for InvalidRequest {
             InvalidRequest::AlreadyExists => "the name is taken",
             InvalidRequest::NotFound => "it does not exist",
             InvalidRequest::Disabled => "the key is disabled",
+            InvalidRequest::VersionDisabled => "this version of the key is disabled",
+            InvalidRequest::DestroyScheduled(at) => {
+                return write!(
+                    f,
+                    "this version of the key is scheduled for destruction, and can be restored until {at}"
+                );
+            }
+            InvalidRequest::Destroyed(at) => return write!(f, "this version of the key was destroyed at {at}"),
+            InvalidRequest::Protected => "the key is protected against destruction",
+            InvalidRequest::BadSignature => "the signature is not valid for this data and this version of the key",
+            InvalidRequest::NeedsUpgrade => {
+                "this needs a higher feature level: install this release on every member, and start those that are down"
+            }
+            InvalidRequest::BadField(field, why) => return write!(f, "{field} {why}"),
+            InvalidRequest::FieldTooLong(field, most) => return write!(f, "{field} is too long: {most} bytes at most"),
+            InvalidRequest::WrongPurpose(algorithm, purpose) => {
+                return write!(f, "a key with the algorithm {} cannot {}", algorithm.word(), purpose.word());
+            }
             InvalidRequest::BelowMinimum => "the version is below the lowest one that still decrypts",
             InvalidRequest::BadVersion => "the key has no such version, or that version cannot be chosen",
             InvalidRequest::Stale => "it has changed since the expected revision; read it again",

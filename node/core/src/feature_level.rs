@@ -15,8 +15,10 @@ impl FeatureLevel {
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// From this level on, a recovery grant can name members that stay besides the survivor.
     pub const MANDATE_WITH_OTHERS: FeatureLevel = FeatureLevel(3);
+    /// Further algorithms and rights, states of versions, policies of keys and tenants, last use.
+    pub const KEY_LIFECYCLE: FeatureLevel = FeatureLevel(4);
     /// The highest level that this release reads.
-    pub const SUPPORTED: FeatureLevel = FeatureLevel(3);
+    pub const SUPPORTED: FeatureLevel = FeatureLevel(4);
 
     /// The record that holds the cluster's level.
     pub fn key() -> RecordKey {

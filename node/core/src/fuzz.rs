@@ -104,7 +104,7 @@ fn txn() -> Txn {
 }
 
 fn key_record() -> KeyRecord {
-    let version = |number: u32| KeyVersion { number, material: MaterialId([number as u8; 8]), created: UnixMs(1) };
+    let version = |number: u32| KeyVersion::new(number, MaterialId([number as u8; 8]), UnixMs(1));
     let name = |text: &str| text.parse::<Segment>().expect("a segment");
     KeyRecord {
         id: KeyId([1; 16]),
@@ -117,6 +117,7 @@ fn key_record() -> KeyRecord {
         labels: Labels::from([(name("env"), name("prod")), (name("team"), name("billing"))]),
         created: UnixMs(1),
         updated: UnixMs(2),
+        policy: Default::default(),
     }
 }
 

@@ -1,7 +1,16 @@
 //! A key: its versions, its state, and which versions encrypt and decrypt.
 
+mod last_use;
+mod lifecycle;
+mod tenant;
+
+pub use last_use::LastUse;
+pub use lifecycle::{DAY_MS, DESTROY_WAIT_MS, KeyPolicy, Rotation, VersionState};
+pub use tenant::{KEYS_MAX, TenantPolicy};
+
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::error::{InvalidRequest, words};
+use crate::material::Origin;
 use crate::mutation;
 use crate::name::{KeyId, KeyName, MaterialId, Segment};
 use crate::time::UnixMs;
@@ -15,6 +24,8 @@ pub const VERSIONS_MANY: usize = VERSIONS_MAX / 8 * 7;
 pub const LABELS_MAX: usize = 32;
 
 const FORMAT: u16 = 1;
+/// Adds the policy, and the origin and state of each version.
+const FORMAT_WITH_POLICY: u16 = 2;
 
 /// Names and values, each a segment.
 pub type Labels = BTreeMap<Segment, Segment>;
@@ -28,18 +39,6 @@ words! {
     }
 }
 
-impl Canonical for Algorithm {
-    fn write(&self, w: &mut Writer) {
-        w.u8(*self as u8);
-    }
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        match r.u8()? {
-            1 => Ok(Algorithm::Aes256Gcm),
-            _ => Err(Malformed::Unknown),
-        }
-    }
-}
-
 /// One version of a key. Its material is a separate record, so that listing or disabling keys does not touch it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyVersion {
@@ -48,14 +47,24 @@ pub struct KeyVersion {
     pub material: MaterialId,
     /// Cluster time when the version was created.
     pub created: UnixMs,
+    pub origin: Origin,
+    pub state: VersionState,
 }
 
+impl KeyVersion {
+    /// Generated here, and enabled.
+    pub fn new(number: u32, material: MaterialId, created: UnixMs) -> Self {
+        KeyVersion { number, material, created, origin: Origin::Generated, state: VersionState::Enabled }
+    }
+}
+
+/// The part that both formats have.
 impl Canonical for KeyVersion {
     fn write(&self, w: &mut Writer) {
         w.u32(self.number).raw(&self.material.0).u64(self.created.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(KeyVersion { number: r.u32()?, material: MaterialId::read(r)?, created: UnixMs(r.u64()?) })
+        Ok(KeyVersion::new(r.u32()?, MaterialId::read(r)?, UnixMs(r.u64()?)))
     }
 }
 
@@ -81,6 +90,7 @@ pub struct KeyRecord {
     pub created: UnixMs,
     /// Cluster time of the last change.
     pub updated: UnixMs,
+    pub policy: KeyPolicy,
 }
 
 impl KeyRecord {
@@ -89,24 +99,34 @@ impl KeyRecord {
         self.versions.get(at)
     }
 
-    /// The version that encrypts.
-    ///
-    /// # Errors
-    /// `Disabled`.
+    /// The version that encrypts and signs, if it is enabled.
     pub fn encrypting(&self) -> Result<&KeyVersion, InvalidRequest> {
-        self.working()?.version(self.primary).ok_or(InvalidRequest::BadVersion)
+        self.decrypting(self.primary)
     }
 
-    /// The version with this number, if it may decrypt.
+    /// The version with this number, if it may decrypt and verify.
     ///
     /// # Errors
-    /// `Disabled`; `BadVersion` if there is no such version; `BelowMinimum`.
+    /// `Disabled`; `BadVersion` if there is no such version; `BelowMinimum`; the state of a version that is not enabled.
     pub fn decrypting(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
         let version = self.working()?.version(number).ok_or(InvalidRequest::BadVersion)?;
+        version.state.check_enabled()?;
         if number < self.min_decrypt { Err(InvalidRequest::BelowMinimum) } else { Ok(version) }
     }
 
-    fn working(&self) -> Result<&Self, InvalidRequest> {
+    /// True if the first release can read the record.
+    pub fn is_of_first_level(&self) -> bool {
+        self.algorithm == Algorithm::Aes256Gcm && self.format() == FORMAT
+    }
+
+    /// The lowest format that holds the record.
+    fn format(&self) -> u16 {
+        let plain =
+            |version: &KeyVersion| (version.origin, version.state) == (Origin::Generated, VersionState::Enabled);
+        if self.policy == KeyPolicy::default() && self.versions.iter().all(plain) { FORMAT } else { FORMAT_WITH_POLICY }
+    }
+
+    pub(crate) fn working(&self) -> Result<&Self, InvalidRequest> {
         match self.state {
             KeyState::Enabled => Ok(self),
             KeyState::Disabled => Err(InvalidRequest::Disabled),
@@ -127,25 +147,42 @@ impl KeyRecord {
 
 impl Canonical for KeyRecord {
     fn write(&self, w: &mut Writer) {
-        w.u16(FORMAT).raw(&self.id.0);
+        let format = self.format();
+        w.u16(format).raw(&self.id.0);
         self.name.write(w);
         self.algorithm.write(w);
         self.state.write(w);
         w.u32(self.primary).u32(self.min_decrypt).u64(self.created.0).u64(self.updated.0);
         w.list(&self.versions);
         write_labels(&self.labels, w);
+        if format == FORMAT_WITH_POLICY {
+            self.policy.write(w);
+            for version in &self.versions {
+                version.origin.write(w);
+                version.state.write(w);
+            }
+        }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        if r.u16()? != FORMAT {
+        let format = r.u16()?;
+        if ![FORMAT, FORMAT_WITH_POLICY].contains(&format) {
             return Err(Malformed::Unknown);
         }
         let (id, name) = (KeyId::read(r)?, KeyName::read(r)?);
         let (algorithm, state) = (Algorithm::read(r)?, KeyState::read(r)?);
         let (primary, min_decrypt) = (r.u32()?, r.u32()?);
         let (created, updated) = (UnixMs(r.u64()?), UnixMs(r.u64()?));
-        let (versions, labels) = (r.list(VERSIONS_MAX)?, read_labels(r)?);
-        let record = KeyRecord { id, name, algorithm, state, primary, min_decrypt, versions, labels, created, updated };
-        if record.lawful() { Ok(record) } else { Err(Malformed::Unknown) }
+        let (mut versions, labels) = (r.list::<KeyVersion>(VERSIONS_MAX)?, read_labels(r)?);
+        let mut policy = KeyPolicy::default();
+        if format == FORMAT_WITH_POLICY {
+            policy = KeyPolicy::read(r)?;
+            for version in &mut versions {
+                (version.origin, version.state) = (Origin::read(r)?, VersionState::read(r)?);
+            }
+        }
+        let record =
+            KeyRecord { id, name, algorithm, state, primary, min_decrypt, versions, labels, created, updated, policy };
+        if record.lawful() && record.format() == format { Ok(record) } else { Err(Malformed::Unknown) }
     }
 }
 
@@ -180,7 +217,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn key(versions: u32, primary: u32, min_decrypt: u32) -> KeyRecord {
-        let version = |number| KeyVersion { number, material: MaterialId([number as u8; 8]), created: UnixMs(5) };
+        let version = |number| KeyVersion::new(number, MaterialId([number as u8; 8]), UnixMs(5));
         KeyRecord {
             id: KeyId([1; 16]),
             name: "tenants/acme/keys/invoices".parse().unwrap(),
@@ -192,6 +229,7 @@ mod tests {
             labels: Labels::from([("env".parse().unwrap(), "prod".parse().unwrap())]),
             created: UnixMs(5),
             updated: UnixMs(6),
+            policy: Default::default(),
         }
     }
 

@@ -258,6 +258,16 @@ impl Keyring {
         self.tagged(Table::Material, &ctx)
     }
 
+    /// In the table of material, under a tag that no material has: those are made without a tenant.
+    pub fn tenant_record(&self, tenant: &Segment) -> RecordKey {
+        self.tagged(Table::Material, &tag_ctx(Table::Material, tenant).u8(1))
+    }
+
+    /// As [`Keyring::tenant_record`].
+    pub fn last_use_record(&self, name: &KeyName) -> RecordKey {
+        self.tagged(Table::Material, &tag_ctx(Table::Material, &name.tenant).u8(2).lp(name.key.as_str().as_bytes()))
+    }
+
     pub fn buckets_record(&self) -> RecordKey {
         RecordKey::only(Table::WrappingKeys)
     }
@@ -276,6 +286,11 @@ impl Keyring {
     pub fn audit_tag(&self, text: &[u8]) -> (u32, [u8; 32]) {
         let key = self.audit.last().expect("a keyring has an audit key");
         (key.number, hmac(&key.key, label::AUDIT_TAG, &Ctx::new().lp(text)))
+    }
+
+    /// Recognizes a secret without letting outsiders test guesses: the audit tag of its SHA-256.
+    pub fn fingerprint(&self, secret: &crate::secret::SecretBytes) -> [u8; 32] {
+        self.audit_tag(&crate::crypto::sha256(&[secret.expose()]).0).1
     }
 
     /// Numbers of the audit keys that are kept.

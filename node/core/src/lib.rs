@@ -4,6 +4,7 @@
 //! out as return values. Every format that Raft orders, a disk stores or a custodian keeps is defined here.
 
 pub mod address;
+pub mod algorithm;
 pub mod approval;
 pub mod audit;
 pub mod barrier;
@@ -35,6 +36,7 @@ pub mod record;
 pub mod sealed_records;
 pub mod secret;
 pub mod selftest;
+pub mod sharded_map;
 pub mod snapshot;
 pub mod state;
 pub mod ticket;

@@ -1,8 +1,10 @@
 //! Key material, and the bucket keys that it is sealed under. When a bucket's key is replaced, everything that was sealed under
 //! the old key becomes unreadable, in every copy, once the epoch key is gone too.
 
+use crate::algorithm::{Family, Purpose};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::drbg::{Drbg, Fresh};
+use crate::error::words;
 use crate::kdf::{self, Ctx, SALT_BYTES, SU_BYTES, label};
 use crate::keyring::Keyring;
 use crate::name::{KeyId, Lineage, MaterialId};
@@ -15,13 +17,7 @@ pub const BUCKETS: usize = 4_096;
 const FORMAT: u16 = 1;
 const WRAPPED_BYTES: usize = 32 + SU_BYTES;
 
-/// The purpose of the material. Its seal is bound to this.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum Algorithm {
-    /// AES-256-GCM: 32 bytes of material, ciphertext v1.
-    Aes256Gcm = 1,
-}
+pub use crate::algorithm::Algorithm;
 
 /// Cryptographic usage mask (KMIP 2.1 §11.14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,21 +27,34 @@ impl Usage {
     /// Encrypt and Decrypt.
     pub const ENCRYPT_DECRYPT: Usage = Usage(0x0000_000C);
 
+    pub fn of(algorithm: Algorithm) -> Usage {
+        let bits = |purpose: &Purpose| match purpose {
+            Purpose::Encrypt => Usage::ENCRYPT_DECRYPT.0,
+            Purpose::Sign if matches!(algorithm.family(), Family::Hmac(_)) => 0x180,
+            Purpose::Sign => 0x3,
+            Purpose::Unwrap => 0x20,
+            Purpose::Decapsulate => 0x800,
+            Purpose::Envelope | Purpose::PublicKey => 0,
+        };
+        Usage(algorithm.purposes().iter().map(bits).sum())
+    }
+
     pub fn bits(self) -> u32 {
         self.0
     }
 
     /// Accepts only a mask that this release knows.
     pub fn from_bits(bits: u32) -> Result<Self, Malformed> {
-        if bits == Usage::ENCRYPT_DECRYPT.0 { Ok(Usage(bits)) } else { Err(Malformed::Unknown) }
+        Algorithm::ALL.iter().copied().map(Usage::of).find(|usage| usage.0 == bits).ok_or(Malformed::Unknown)
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum Origin {
-    /// Drawn by a node of this cluster.
-    Generated = 1,
+words! {
+    Origin {
+        /// Drawn by a node of this cluster.
+        Generated = 1 "generated",
+        Imported = 2 "imported",
+    }
 }
 
 /// A piece of material is bound to all of these fields.
@@ -65,6 +74,11 @@ pub struct MaterialContext {
 }
 
 impl MaterialContext {
+    /// True if the same material can be in another cluster too.
+    pub fn is_portable(&self) -> bool {
+        self.exportable || self.origin == Origin::Imported
+    }
+
     fn ctx(&self) -> Ctx {
         let ids = Ctx::new().fixed(&self.tenant.0).fixed(&self.key.0).u32(self.version).fixed(&self.material.0);
         ids.u8(self.algorithm as u8).u32(self.usage.0).u8(u8::from(self.exportable)).u8(self.origin as u8)
@@ -79,20 +93,30 @@ pub fn bucket(material: &MaterialId) -> usize {
 /// Key material, and what it is bound to. No Debug, no Clone.
 pub struct Material {
     context: MaterialContext,
-    key: Secret32,
+    secret: SecretBytes,
 }
 
 impl Material {
     pub fn generate(context: MaterialContext, draw: Fresh<32>) -> Self {
-        Material { context, key: Secret32::of(draw) }
+        Material::new(context, SecretBytes::take(Secret32::of(draw).expose().to_vec()))
+    }
+
+    pub fn new(context: MaterialContext, secret: SecretBytes) -> Self {
+        Material { context, secret }
+    }
+
+    pub fn secret(&self) -> &SecretBytes {
+        &self.secret
     }
 
     pub fn context(&self) -> &MaterialContext {
         &self.context
     }
 
-    pub(crate) fn key(&self) -> &Secret32 {
-        &self.key
+    /// The key from which ciphertexts derive their message keys.
+    pub(crate) fn key(&self) -> Secret32 {
+        let key = Secret32::copy_from(self.secret.expose()).filter(|_| self.context.algorithm == Algorithm::Aes256Gcm);
+        key.expect("only AES keys make ciphertexts")
     }
 }
 
@@ -134,11 +158,11 @@ impl WrappingKeys {
     /// The plaintext of a material record: format u16, SU(G[b]; tenant key version material-id algorithm usage export
     /// origin).
     pub fn seal_material(&self, material: &Material, salt: Fresh<SALT_BYTES>) -> Vec<u8> {
-        let mut w = Writer::with_room(2 + WRAPPED_BYTES);
+        let mut w = Writer::with_room(2 + material.secret.size_bytes() + SU_BYTES);
         w.u16(FORMAT);
         let mut out = w.into_bytes();
         let context = &material.context;
-        kdf::seal_onto(&mut out, &self.key(context), label::MATERIAL, &context.ctx(), material.key.expose(), salt);
+        kdf::seal_onto(&mut out, &self.key(context), label::MATERIAL, &context.ctx(), material.secret.expose(), salt);
         out
     }
 
@@ -149,7 +173,7 @@ impl WrappingKeys {
             return None;
         }
         let opened = kdf::open(&self.key(context), label::MATERIAL, &context.ctx(), sealed)?;
-        Some(Material { context: *context, key: Secret32::copy_from(opened.expose())? })
+        Some(Material::new(*context, opened))
     }
 
     fn key(&self, context: &MaterialContext) -> Secret32 {

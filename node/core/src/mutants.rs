@@ -85,6 +85,12 @@ mutants! {
     RequestForgotten "request-forgotten";
     /// A rotation reuses a version number.
     VersionReused "version-reused";
+    /// A rotation by schedule does not begin a new period.
+    RotatedTwice "rotated-twice";
+    /// A destroyed version keeps its material, and still decrypts.
+    DestroyedStillOpens "destroyed-still-opens";
+    /// A node destroys versions by its own clock.
+    DestroyedByOneClock "destroyed-by-one-clock";
     /// Cached rights that were current once always count as current.
     RightsSeenOnce "rights-seen-once";
     /// A response is sent however old the state is that it was made from.

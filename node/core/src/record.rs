@@ -41,7 +41,7 @@ pub enum Table {
     FeatureLevel = 14,
     /// Key metadata, by name.
     Key = 128,
-    /// Key material, by key id, version and material id.
+    /// Key material, by key id, version and material id; also the policies of tenants, and the last use of keys.
     Material = 129,
     /// The bucket keys that wrap key material: one record.
     WrappingKeys = 130,
@@ -123,6 +123,11 @@ impl RecordKey {
     /// The only record of a table that has just one.
     pub fn only(table: Table) -> Self {
         RecordKey::numbered(table, 0)
+    }
+
+    /// An empty record that each destruction of key material writes. Its version tells sealed nodes, too, to clean their disks.
+    pub fn last_destruction() -> Self {
+        RecordKey::only(Table::Material)
     }
 
     /// A record that is identified by a number.

@@ -3,11 +3,13 @@
 
 use crate::decide::Role;
 use crate::name::{KeyHash, NodeId};
-use crate::policy::{KeyGrant, RoleKind};
+use crate::policy::{KeyGrant, RoleKind, Use};
 use std::fmt::Display;
 
 const VERBS: [&str; 2] = ["gave", "took"];
-const USES: [&str; 3] = ["encrypt", "decrypt", "encrypt,decrypt"];
+/// Rights are told in pairs, so that a search has few texts to try.
+const PAIRS: [[Use; 2]; 2] = [[Use::Encrypt, Use::Decrypt], [Use::Sign, Use::Verify]];
+const USES: [&str; 6] = ["encrypt", "decrypt", "encrypt,decrypt", "sign", "verify", "sign,verify"];
 
 pub fn node(node: NodeId) -> String {
     format!("node {node}")
@@ -16,6 +18,11 @@ pub fn node(node: NodeId) -> String {
 /// All certificates with that public key.
 pub fn certificate(key: &KeyHash) -> String {
     format!("certificate {key}")
+}
+
+/// One version of a key, or all of them.
+pub fn version(number: Option<u32>) -> String {
+    number.map_or_else(|| "all versions".to_owned(), |number| format!("version {number}"))
 }
 
 pub fn keys_of(tenant: impl Display) -> String {
@@ -50,15 +57,13 @@ fn gained(before: Option<&Role>, after: Option<&Role>, verb: &str) -> Vec<String
     for grant in &after.grants {
         let known =
             before.and_then(|role| role.grants.iter().find(|old| old.tenant == grant.tenant && old.key == grant.key));
-        let encrypt = grant.encrypt && !known.is_some_and(|old| old.encrypt);
-        let decrypt = grant.decrypt && !known.is_some_and(|old| old.decrypt);
-        let uses = match (encrypt, decrypt) {
-            (false, false) => continue,
-            (true, false) => USES[0],
-            (false, true) => USES[1],
-            (true, true) => USES[2],
-        };
-        rights.push(format!("{verb} {uses} {}", granted(grant)));
+        let is_new = |usage: &Use| grant.allows(*usage) && !known.is_some_and(|old| old.allows(*usage));
+        for pair in PAIRS {
+            let uses: Vec<&str> = pair.into_iter().filter(is_new).map(Use::word).collect();
+            if !uses.is_empty() {
+                rights.push(format!("{verb} {} {}", uses.join(","), granted(grant)));
+            }
+        }
     }
     rights
 }
@@ -67,13 +72,13 @@ fn gained(before: Option<&Role>, after: Option<&Role>, verb: &str) -> Vec<String
 mod tests {
     use super::*;
     use crate::policy::RoleSet;
+    use crate::policy::UseSet;
 
     fn role(kinds: &[RoleKind], grants: &[(&str, bool, bool)]) -> Role {
         let grant = |(key, encrypt, decrypt): &(&str, bool, bool)| KeyGrant {
             tenant: "acme".parse().unwrap(),
             key: (*key != "*").then(|| key.parse().unwrap()),
-            encrypt: *encrypt,
-            decrypt: *decrypt,
+            uses: UseSet::ciphers(*encrypt, *decrypt),
         };
         let identity = "spiffe://acme.example/claviger/service/app".parse().unwrap();
         Role { identity, kinds: RoleSet::of(kinds), grants: grants.iter().map(grant).collect() }

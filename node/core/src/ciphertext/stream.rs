@@ -10,7 +10,8 @@
 //! material.
 
 use super::{
-    CiphertextHeader, Context, HEADER_BYTES, PREFIX_BYTES, Sealing, Suite, Undecryptable, message_key, with_aad,
+    CiphertextHeader, Context, HEADER_BYTES, PREFIX_BYTES, Sealing, Suite, Undecryptable, aad_parts, bound_tenant,
+    message_key,
 };
 use crate::codec::Malformed;
 use crate::crypto::{NONCE_BYTES, TAG_BYTES, sha256};
@@ -104,7 +105,7 @@ enum ChunkPosition {
 
 impl Course {
     fn begin(header: StreamHeader, material: &Material, context: &Context) -> Self {
-        let aad = with_aad(&header.head, &material.context().tenant, context, |aad| sha256(&[aad]));
+        let aad = sha256(&aad_parts(&header.head, &bound_tenant(material), context));
         Course { header, aad, number: 0 }
     }
 

@@ -1,13 +1,18 @@
 //! All algorithms, as one table with two implementations that must agree. All other code encrypts, signs and hashes through this
 //! module, except the KEM in `kem` and the lattice hash in `lthash`.
 //!
-//! Keys are always 32 uniform bytes. This module draws no randomness.
+//! The table's keys are always 32 uniform bytes, and it draws no randomness. [`private`] has the further algorithms of users' keys.
 
 mod aws_lc;
+pub mod key_encoding;
+pub mod key_wrap;
+pub mod private;
 mod rust_crypto;
 mod signing;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod wycheproof_tests;
 
 pub use aws_lc::{AWS_LC, AeadKey};
 pub use rust_crypto::RUST_CRYPTO;

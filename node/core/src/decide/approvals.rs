@@ -103,7 +103,7 @@ fn waits(policy: &ApprovalPolicy, operation: Operation, txn: &Txn) -> bool {
     let next = txn.puts.iter().find(|put| put.key == POLICY());
     let loosens =
         |put: &Put| ApprovalPolicy::from_bytes(&put.value).map_or(true, |next| policy.is_stricter_than(&next));
-    policy.operations().contains(&operation) || next.is_some_and(loosens)
+    policy.covers(operation) || next.is_some_and(loosens)
 }
 
 /// True if a call needs approvals whatever the policy says, because custodians' shares could lose their worth. If too
@@ -112,6 +112,8 @@ fn waits(policy: &ApprovalPolicy, operation: Operation, txn: &Txn) -> bool {
 fn always_waits(txn_ctx: &TxnContext<'_>, operation: Operation) -> Result<bool, InternalError> {
     let waits = match operation {
         Operation::RequireSlots | Operation::ConsentToResharing => true,
+        // An exported key cannot be taken back.
+        Operation::ExportKeyVersion => true,
         Operation::RemoveSlot => {
             let slots = slots(txn_ctx.view)?;
             takes_both(&slots) || slots.len() <= SLOTS_FREELY_REMOVED
@@ -129,8 +131,7 @@ const SLOTS_FREELY_REMOVED: usize = 2;
 /// lower one since the policy was set. A call that always needs approvals needs as many as the threshold, or all other
 /// custodians if there are fewer.
 fn wanted(txn_ctx: &TxnContext<'_>, operation: Operation, holders: &Custodians) -> Result<usize, InternalError> {
-    let listed =
-        |policy: &ApprovalPolicy| operation == Operation::SetApprovalPolicy || policy.operations().contains(&operation);
+    let listed = |policy: &ApprovalPolicy| operation == Operation::SetApprovalPolicy || policy.covers(operation);
     let by_policy = policy(txn_ctx)?.filter(listed).map_or(0, |policy| usize::from(policy.approvals()));
     let (threshold, others) = (usize::from(holders.threshold), holders.holders.len().saturating_sub(1));
     let always = if always_waits(txn_ctx, operation)? { threshold.min(others) } else { 0 };
@@ -336,6 +337,7 @@ pub fn set_approval_policy(
 ) -> Result<Decision<()>, Error> {
     let holders = custodians(txn_ctx.view)?;
     policy.suits(holders.threshold, holders.holders.len())?;
+    policy.operations().iter().try_for_each(|operation| txn_ctx.needs(operation.feature_level()))?;
     let mut draft = Draft::by(txn_ctx, &permit);
     draft.rely(&RecordKey::only(Table::Custodians));
     draft.put_open(POLICY(), policy);

@@ -4,7 +4,7 @@ use super::requests::{self, RequestRecord};
 use super::{Decision, IdempotencyKey, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
-use crate::name::{RequestId, TxnId};
+use crate::name::TxnId;
 use crate::policy::{Action, Caller, Operation, Permit};
 use crate::record::{RecordKey, Table, Version};
 use crate::txn::{Effect, Precondition, Put, Txn};
@@ -39,7 +39,8 @@ fn keyring_behind(txn_ctx: &TxnContext<'_>, puts: &[Put]) -> Option<Precondition
 /// The records to write so far, and their preconditions.
 pub(crate) struct Draft<'d, 'a> {
     txn_ctx: &'d TxnContext<'a>,
-    caller: Caller,
+    /// None for a change that the node makes by itself.
+    caller: Option<Caller>,
     operation: Operation,
     preconditions: Vec<Precondition>,
     puts: Vec<Put>,
@@ -49,14 +50,13 @@ pub(crate) struct Draft<'d, 'a> {
 impl<'d, 'a> Draft<'d, 'a> {
     /// Starts with the preconditions of the permit.
     pub fn by<A: Action>(txn_ctx: &'d TxnContext<'a>, permit: &Permit<A>) -> Self {
-        Draft {
-            txn_ctx,
-            caller: permit.caller().clone(),
-            operation: A::OPERATION,
-            preconditions: permit.preconditions().to_vec(),
-            puts: Vec::new(),
-            deletes: Vec::new(),
-        }
+        let (caller, preconditions) = (Some(permit.caller().clone()), permit.preconditions().to_vec());
+        Draft { caller, preconditions, ..Draft::scheduled(txn_ctx, A::OPERATION) }
+    }
+
+    /// For a change that a schedule asks for.
+    pub fn scheduled(txn_ctx: &'d TxnContext<'a>, operation: Operation) -> Self {
+        Draft { txn_ctx, caller: None, operation, preconditions: Vec::new(), puts: Vec::new(), deletes: Vec::new() }
     }
 
     /// Adds the precondition that this record, or its absence, is unchanged.
@@ -104,10 +104,10 @@ impl<'d, 'a> Draft<'d, 'a> {
     /// Adds the request record and the audit record. A repeated request gets `answer`.
     pub fn finish<T>(mut self, metadata: TxnMetadata, answer: &[u8], outcome: T, drbg: &mut Drbg) -> Decision<T> {
         let txn = TxnId(drbg.fresh().spend());
-        if let Some(IdempotencyKey { id, hash, .. }) = &metadata.request {
+        if let (Some(IdempotencyKey { id, hash, .. }), Some(caller)) = (&metadata.request, &self.caller) {
             let (operation, expires) = (self.operation, self.txn_ctx.now.plus_ms(requests::REQUEST_KEPT_MS));
             let record = RequestRecord { operation, hash: *hash, expires, outcome: answer.to_vec() };
-            self.put_sealed(self.request_record(id), &record.to_bytes(), drbg);
+            self.put_sealed(self.txn_ctx.keyring.request_record(caller.identity(), id), &record.to_bytes(), drbg);
         }
         if let Some(page) = &metadata.page {
             self.put_sealed(self.txn_ctx.keyring.audit_record_key(&txn.0), page, drbg);
@@ -118,10 +118,6 @@ impl<'d, 'a> Draft<'d, 'a> {
     /// As [`Draft::finish`], for an outcome that is only a number.
     pub fn finish_numbered(self, metadata: TxnMetadata, number: u64, drbg: &mut Drbg) -> Decision<u64> {
         self.finish(metadata, &number.to_be_bytes(), number, drbg)
-    }
-
-    fn request_record(&self, request: &RequestId) -> RecordKey {
-        self.txn_ctx.keyring.request_record(self.caller.identity(), request)
     }
 
     fn close(mut self, id: TxnId) -> Txn {

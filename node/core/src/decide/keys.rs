@@ -1,18 +1,26 @@
 //! Operations on keys: create, rotate, enable, disable, update, list.
 
 use super::draft::Draft;
+use super::tenants::admit_key;
 use super::{Decision, PAGE_BYTES_MAX, TxnContext, TxnMetadata};
+use crate::algorithm::Purpose;
 use crate::codec::Canonical;
+use crate::crypto::private;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
-use crate::key::{Algorithm, KeyRecord, KeyState, KeyVersion, LABELS_MAX, Labels, VERSIONS_MAX};
+use crate::feature_level::FeatureLevel;
+use crate::key::{
+    Algorithm, DESTROY_WAIT_MS, KeyPolicy, KeyRecord, KeyState, KeyVersion, LABELS_MAX, Labels, Rotation, VERSIONS_MAX,
+};
 use crate::keyring::Keyring;
-use crate::material::{Material, MaterialContext, Origin, Usage, WrappingKeys};
+use crate::material::{Material, MaterialContext, Usage, WrappingKeys};
 use crate::mutation;
 use crate::name::{KeyId, KeyName, MaterialId};
 use crate::policy::{Action, CreateKey, DisableKey, EnableKey, ListKeys, Permit, RotateKey, UpdateKey};
 use crate::record::{Collection, Record, RecordKey, Table, Version};
 use crate::sealed_records::SealedRecords;
+use crate::secret::SecretBytes;
+use crate::time::UnixMs;
 
 /// The name of the key is in the permit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,15 +28,32 @@ pub struct CreateKeyRequest {
     pub algorithm: Algorithm,
     /// At most [`LABELS_MAX`].
     pub labels: Labels,
+    pub options: KeyOptions,
 }
 
-/// At least one of `labels` and `min_decrypt` must be set.
+/// The policy that a caller asks for. None stands for the tenant's default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyOptions {
+    /// 0 for no rotation.
+    pub rotation_period_ms: Option<u64>,
+    pub destroy_wait_ms: Option<u64>,
+    pub protected: bool,
+    pub exportable: bool,
+}
+
+/// The request is valid. Generate a key, and decide again with [`TxnContext::rsa_key`].
+pub const NEEDS_RSA_KEY: Error = Error::Internal(InternalError("a new RSA key was not generated beforehand"));
+
+/// At least one field besides `expected` must be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UpdateKeyRequest {
     /// Replaces all labels.
     pub labels: Option<Labels>,
     /// The lowest version that still decrypts.
     pub min_decrypt: Option<u32>,
+    /// 0 ends the rotation by schedule.
+    pub rotation_period_ms: Option<u64>,
+    pub protected: Option<bool>,
     /// Refuses unless the key's record has this version.
     pub expected: Option<Version>,
 }
@@ -44,26 +69,58 @@ pub fn create_key(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    bounded(&req.labels)?;
-    if txn_ctx.view.record(&txn_ctx.keyring.key_record(permit.key())).is_some() {
+    let mut draft = Draft::by(txn_ctx, &permit);
+    let mut key = new_key(txn_ctx, &mut draft, permit.key(), req, drbg)?;
+    generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.date(), drbg)?;
+    written(draft, txn_ctx, key, metadata, drbg)
+}
+
+/// A key without versions, with the defaults of its tenant, and counted against its quota.
+pub(super) fn new_key(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut Draft<'_, '_>,
+    name: &KeyName,
+    req: CreateKeyRequest,
+    drbg: &mut Drbg,
+) -> Result<KeyRecord, Error> {
+    let CreateKeyRequest { algorithm, labels, options } = req;
+    bounded(&labels)?;
+    if txn_ctx.view.record(&txn_ctx.keyring.key_record(name)).is_some() {
         return Err(InvalidRequest::AlreadyExists.into());
     }
     txn_ctx.accepts_keys()?;
-    let mut key = KeyRecord {
+    let (tenant, now) = (admit_key(txn_ctx, draft, &name.tenant, drbg)?, txn_ctx.date());
+    let default_wait_ms = if tenant.destroy_wait_ms > 0 { tenant.destroy_wait_ms } else { DESTROY_WAIT_MS };
+    let destroy_wait_ms = options.destroy_wait_ms.unwrap_or(default_wait_ms);
+    if destroy_wait_ms < tenant.destroy_wait_ms {
+        return Err(InvalidRequest::BadField("destroy_scheduled_duration", "is below the minimum of the tenant").into());
+    }
+    if options.exportable && algorithm.check(Purpose::Unwrap).is_ok() {
+        return Err(InvalidRequest::BadField("exportable", "cannot be set for a wrapping key").into());
+    }
+    let default_period_ms = if algorithm == Algorithm::Aes256Gcm { tenant.rotation_period_ms } else { 0 };
+    let rotation = rotation(algorithm, now, options.rotation_period_ms.unwrap_or(default_period_ms))?;
+    Ok(KeyRecord {
         id: KeyId(drbg.fresh().spend()),
-        name: permit.key().clone(),
-        algorithm: req.algorithm,
+        name: name.clone(),
+        algorithm,
         state: KeyState::Enabled,
         primary: 1,
         min_decrypt: 1,
         versions: Vec::with_capacity(1),
-        labels: req.labels,
-        created: txn_ctx.date(),
-        updated: txn_ctx.date(),
-    };
-    let mut draft = Draft::by(txn_ctx, &permit);
-    add_version(txn_ctx, &mut draft, &mut key, 1, drbg);
-    Ok(written(draft, txn_ctx, key, metadata, drbg))
+        labels,
+        created: now,
+        updated: now,
+        policy: KeyPolicy { exportable: options.exportable, protected: options.protected, destroy_wait_ms, rotation },
+    })
+}
+
+/// Only the ciphertexts of AES keys name their version. With other keys, a rotation that no person expects breaks the verifiers.
+fn rotation(algorithm: Algorithm, since: UnixMs, period_ms: u64) -> Result<Option<Rotation>, InvalidRequest> {
+    if period_ms > 0 && algorithm != Algorithm::Aes256Gcm {
+        return Err(InvalidRequest::BadField("rotation_period", "is only for AES_256_GCM keys"));
+    }
+    Ok(Rotation::starting(since, period_ms))
 }
 
 /// Adds a version, which becomes the primary one. Older versions still decrypt.
@@ -77,15 +134,10 @@ pub fn rotate_key(
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
     let (mut key, _) = present(txn_ctx, &permit)?;
-    let last = key.encrypting()?.number.max(key.versions.last().map_or(0, |v| v.number));
-    if key.versions.len() >= VERSIONS_MAX {
-        return Err(InvalidRequest::TooMany(VERSIONS).into());
-    }
+    key.working()?;
     let mut draft = Draft::by(txn_ctx, &permit);
-    let used = key.versions.len() > 2 && mutation!(VersionReused);
-    let number = if used { last } else { last + 1 };
-    add_version(txn_ctx, &mut draft, &mut key, number, drbg);
-    Ok(written(draft, txn_ctx, key, metadata, drbg))
+    generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.date(), drbg)?;
+    written(draft, txn_ctx, key, metadata, drbg)
 }
 
 /// # Errors
@@ -123,8 +175,22 @@ pub fn update_key(
     if req.expected.is_some_and(|expected| expected != version) {
         return Err(InvalidRequest::Stale.into());
     }
-    if req.labels.is_none() && req.min_decrypt.is_none() {
-        return Err(InvalidRequest::BadRequest("labels or a lowest version").into());
+    if req == (UpdateKeyRequest { expected: req.expected, ..Default::default() }) {
+        return Err(InvalidRequest::BadRequest("labels, a lowest version, a rotation period or a protection").into());
+    }
+    // The period counts from the last rotation, so that a script that sets it every day does not put rotations off for ever.
+    if let Some(period_ms) = req.rotation_period_ms {
+        let since = key.version(key.primary).map_or(key.created, |primary| primary.created);
+        key.policy.rotation = rotation(key.algorithm, since, period_ms)?;
+    }
+    if let Some(protected) = req.protected {
+        if protected && key.versions.iter().any(|version| version.state.is_scheduled()) {
+            return Err(InvalidRequest::Unmet(
+                "versions of this key are scheduled for destruction: restore them first",
+            )
+            .into());
+        }
+        key.policy.protected = protected;
     }
     if let Some(labels) = req.labels {
         bounded(&labels)?;
@@ -136,7 +202,7 @@ pub fn update_key(
         }
         key.min_decrypt = lowest;
     }
-    Ok(written(Draft::by(txn_ctx, &permit), txn_ctx, key, metadata, drbg))
+    written(Draft::by(txn_ctx, &permit), txn_ctx, key, metadata, drbg)
 }
 
 /// The key with the version of its record.
@@ -215,7 +281,8 @@ pub(crate) fn open_material(
         .ok_or(InternalError("the material of a key's version does not open"))
 }
 
-pub(super) const VERSIONS: &str = "versions of this key: 4,096 at most; make another key, and re-encrypt with it";
+pub(super) const VERSIONS: &str =
+    "versions of this key: 4,096 at most; destroy old ones, or make another key and re-encrypt with it";
 
 const MISPLACED: InternalError = InternalError("a key record stands in another's place");
 
@@ -228,10 +295,10 @@ fn turn_to<A: Action<On = KeyName>>(
 ) -> Result<Decision<KeyRecord>, Error> {
     let (mut key, _) = present(txn_ctx, permit)?;
     key.state = state;
-    Ok(written(Draft::by(txn_ctx, permit), txn_ctx, key, metadata, drbg))
+    written(Draft::by(txn_ctx, permit), txn_ctx, key, metadata, drbg)
 }
 
-fn present<A: Action<On = KeyName>>(
+pub(super) fn present<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
 ) -> Result<(KeyRecord, Version), Error> {
@@ -242,15 +309,49 @@ fn bounded(labels: &Labels) -> Result<(), InvalidRequest> {
     if labels.len() > LABELS_MAX { Err(InvalidRequest::TooManyInRequest("labels")) } else { Ok(()) }
 }
 
-/// Generates material for version `number`, which becomes the primary one. Relies on the wrapping keys that encrypt it.
-fn add_version(txn_ctx: &TxnContext<'_>, draft: &mut Draft<'_, '_>, key: &mut KeyRecord, number: u32, drbg: &mut Drbg) {
-    let version = KeyVersion { number, material: MaterialId(drbg.fresh().spend()), created: txn_ctx.date() };
-    let material = Material::generate(material_context(txn_ctx.keyring, key, &version), drbg.fresh());
+/// Generates the next version, and begins a new rotation period at `now`.
+pub(super) fn generate_version(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut Draft<'_, '_>,
+    key: &mut KeyRecord,
+    now: UnixMs,
+    drbg: &mut Drbg,
+) -> Result<(), Error> {
+    let reused = key.versions.len() > 2 && mutation!(VersionReused);
+    let version = KeyVersion::new(next_number(key)? - u32::from(reused), MaterialId(drbg.fresh().spend()), now);
+    let generated = private::generate(key.algorithm, drbg);
+    let secret = generated.as_ref().or(txn_ctx.rsa_key).ok_or(NEEDS_RSA_KEY)?;
+    add_version(txn_ctx, draft, key, version, secret, drbg)
+}
+
+pub(super) fn next_number(key: &KeyRecord) -> Result<u32, InvalidRequest> {
+    key.versions.last().map_or(0, |last| last.number).checked_add(1).ok_or(InvalidRequest::TooMany(VERSIONS))
+}
+
+/// Stores a version with its material. The highest version is the primary one. A full key forgets its oldest destroyed version.
+pub(super) fn add_version(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut Draft<'_, '_>,
+    key: &mut KeyRecord,
+    version: KeyVersion,
+    secret: &SecretBytes,
+    drbg: &mut Drbg,
+) -> Result<(), Error> {
+    if key.versions.len() >= VERSIONS_MAX {
+        let destroyed = key.versions.iter().position(|old| old.state.is_destroyed() && old.number < version.number);
+        key.versions.remove(destroyed.ok_or(InvalidRequest::TooMany(VERSIONS))?);
+    }
+    let material =
+        Material::new(material_context(txn_ctx.keyring, key, &version), SecretBytes::take(secret.expose().to_vec()));
     let sealed = txn_ctx.wrapping_keys.seal_material(&material, drbg.fresh());
     draft.rely(&txn_ctx.keyring.buckets_record());
-    draft.put_sealed(txn_ctx.keyring.material_record(&key.id, number, &version.material), &sealed, drbg);
-    key.primary = number;
-    key.versions.push(version);
+    draft.put_sealed(txn_ctx.keyring.material_record(&key.id, version.number, &version.material), &sealed, drbg);
+    if version.number >= key.primary {
+        key.primary = version.number;
+        key.policy.rotation = key.policy.rotation.and_then(|old| Rotation::starting(version.created, old.period_ms));
+    }
+    key.versions.insert(key.versions.partition_point(|old| old.number <= version.number), version);
+    Ok(())
 }
 
 fn material_context(keyring: &Keyring, key: &KeyRecord, version: &KeyVersion) -> MaterialContext {
@@ -260,35 +361,37 @@ fn material_context(keyring: &Keyring, key: &KeyRecord, version: &KeyVersion) ->
         version: version.number,
         material: version.material,
         algorithm: key.algorithm,
-        usage: Usage::ENCRYPT_DECRYPT,
-        exportable: false,
-        origin: Origin::Generated,
+        usage: Usage::of(key.algorithm),
+        exportable: key.policy.exportable,
+        origin: version.origin,
     }
 }
 
 /// Writes the changed key, and finishes the transaction.
-fn written(
+pub(super) fn written(
     mut draft: Draft<'_, '_>,
     txn_ctx: &TxnContext<'_>,
     mut key: KeyRecord,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Decision<KeyRecord> {
+) -> Result<Decision<KeyRecord>, Error> {
+    if !key.is_of_first_level() {
+        txn_ctx.needs(FeatureLevel::KEY_LIFECYCLE)?;
+    }
     key.updated = txn_ctx.date();
     let bytes = key.to_bytes();
     draft.put_sealed(txn_ctx.keyring.key_record(&key.name), &bytes, drbg);
-    draft.finish(metadata, &bytes, key, drbg)
+    Ok(draft.finish(metadata, &bytes, key, drbg))
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::test_cluster::{ADMIN, TestCluster, name};
     use super::*;
-    use crate::time::UnixMs;
 
     /// A key with the longest possible record, apart from labels.
     fn longest(key: &str) -> KeyRecord {
-        let version = |n: usize| KeyVersion { number: n as u32, material: MaterialId([0; 8]), created: UnixMs(1) };
+        let version = |n: usize| KeyVersion::new(n as u32, MaterialId([0; 8]), UnixMs(1));
         KeyRecord {
             id: KeyId([0; 16]),
             name: name(key),
@@ -300,6 +403,7 @@ mod tests {
             labels: Labels::new(),
             created: UnixMs(1),
             updated: UnixMs(1),
+            policy: Default::default(),
         }
     }
 

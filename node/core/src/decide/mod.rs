@@ -8,11 +8,16 @@ pub(crate) mod approvals;
 mod audit;
 pub(crate) mod draft;
 mod feature_level;
+mod key_schedule;
+mod key_transfer;
+mod key_versions;
 mod keys;
+mod last_use;
 pub(crate) mod members;
 mod names;
 mod requests;
 pub(crate) mod roles;
+mod tenants;
 
 pub use crate::custody::decide::init::{
     ClusterInit, ClusterInitTxn, Dealt, SPARES_MIN, check_people, enough_spares, init_cluster,
@@ -39,11 +44,15 @@ pub use approvals::{
 };
 pub use audit::{CLOSED_MAX, audit_head, stored_audit_records};
 pub use feature_level::raise_feature_level;
+pub use key_schedule::{VoterClocks, destroy_due, keys_after, rotate_due};
+pub use key_transfer::{ImportKeyRequest, VersionId, export_key_version, import_key};
+pub use key_versions::{VersionChange, change_versions};
 pub(crate) use keys::open_material;
 pub use keys::{
-    CreateKeyRequest, KeyList, UpdateKeyRequest, create_key, disable_key, enable_key, list_keys, read_key,
-    read_material, rotate_key, update_key,
+    CreateKeyRequest, KeyList, KeyOptions, NEEDS_RSA_KEY, UpdateKeyRequest, create_key, disable_key, enable_key,
+    list_keys, read_key, read_material, rotate_key, update_key,
 };
+pub use last_use::{KeyUses, note_uses, read_last_use};
 pub use members::{
     JoinTicketRequest, Joining, MemberRoleRequest, TicketGiven, create_join_ticket, join, left_alone, retire_member,
     roster, set_member_role, succeed,
@@ -54,13 +63,17 @@ pub use roles::{
     DENIED_MAX, Role, RoleCursor, RoleList, allow_certificate, delete_role, deny_certificate, list_denied, list_roles,
     read_role, set_role,
 };
+pub use tenants::{UpdateTenantRequest, read_tenant, update_tenant};
 
 use crate::crypto::sha256;
+use crate::error::{Error, InvalidRequest};
+use crate::feature_level::FeatureLevel;
 use crate::keyring::Keyring;
 use crate::material::WrappingKeys;
 use crate::name::{Digest, Lineage, RequestId};
 use crate::record::{Version, View};
 use crate::sealed_records::SealedRecords;
+use crate::secret::SecretBytes;
 use crate::time::UnixMs;
 use crate::txn::Txn;
 use std::sync::Arc;
@@ -80,6 +93,8 @@ pub struct TxnContext<'a> {
     pub now: UnixMs,
     /// The deciding node's own clock. Only dates shown to people use it, see [`date`].
     pub clock: UnixMs,
+    /// For a decision that has failed with [`NEEDS_RSA_KEY`]. An RSA key takes too long to be generated here.
+    pub rsa_key: Option<&'a SecretBytes>,
 }
 
 /// A shown date is at most this far ahead of cluster time, in milliseconds: two ticks.
@@ -95,8 +110,14 @@ impl<'a> TxnContext<'a> {
     }
 
     /// Refuses new keys while the cluster might not open again: all custodians must have verified their shares.
-    fn accepts_keys(&self) -> Result<(), crate::error::Error> {
+    fn accepts_keys(&self) -> Result<(), Error> {
         crate::custody::decide::verify_share::check_shares_verified(self.view)
+    }
+
+    /// Refuses unless all members read the formats of that level. A level never falls, so this needs no precondition.
+    pub fn needs(&self, level: FeatureLevel) -> Result<(), InvalidRequest> {
+        let has = level == FeatureLevel::FIRST || FeatureLevel::of(self.view) >= level;
+        if has { Ok(()) } else { Err(InvalidRequest::NeedsUpgrade) }
     }
 
     /// The date to show for a decision made now.

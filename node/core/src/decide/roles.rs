@@ -6,6 +6,7 @@ use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::custody::resharing::Underway;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
+use crate::feature_level::FeatureLevel;
 use crate::member_list::Custodians;
 use crate::name::{Identity, KeyHash};
 use crate::policy::{
@@ -57,13 +58,9 @@ impl Role {
         }
         let mut keys: Vec<_> = self.grants.iter().map(|g| (&g.tenant, &g.key)).collect();
         keys.sort_unstable();
-        let useful = self.grants.iter().all(|g| g.encrypt || g.decrypt);
+        let useful = self.grants.iter().all(|g| !g.uses.is_empty());
         let once = keys.is_sorted_by(|a, b| a < b);
-        if useful && once {
-            Ok(())
-        } else {
-            Err(InvalidRequest::BadRequest("each key once, to encrypt, decrypt or both"))
-        }
+        if useful && once { Ok(()) } else { Err(InvalidRequest::BadRequest("each key once, with at least one right")) }
     }
 
     fn stewardship(&self) -> RoleSet {
@@ -88,6 +85,9 @@ pub fn set_role(
     drbg: &mut Drbg,
 ) -> Result<Decision<Role>, Error> {
     role.check()?;
+    if !role.grants.iter().all(|grant| grant.uses.is_of_first_level()) {
+        txn_ctx.needs(FeatureLevel::KEY_LIFECYCLE)?;
+    }
     let mut draft = Draft::by(txn_ctx, &permit);
     restrain(txn_ctx, &mut draft, &permit, &role.identity, role.stewardship())?;
     write_stewardship(&mut draft, &role);
@@ -374,6 +374,7 @@ mod tests {
     use super::super::test_cluster::{TestCluster, who};
     use super::*;
     use crate::policy::Cluster;
+    use crate::policy::UseSet;
 
     #[test]
     fn a_page_of_long_roles_ends_before_an_answer_is_too_long() {
@@ -381,8 +382,7 @@ mod tests {
         let key = |n: usize| KeyGrant {
             tenant: "acme".parse().unwrap(),
             key: Some(format!("k{n}").parse().unwrap()),
-            encrypt: true,
-            decrypt: true,
+            uses: UseSet::ciphers(true, true),
         };
         for n in 0..40 {
             let identity = who(&format!("spiffe://example.org/claviger/service/s{n}"));

@@ -16,6 +16,7 @@ use crate::member_list::{
     Countersignature, CustodianKeys, Custodians, Genesis, Member, MemberList, Role, SignedGenesis,
 };
 use crate::name::{Digest, DiskId, Identity, KeyHash, KeyName, Lineage, NodeId, RequestId};
+use crate::policy::UseSet;
 use crate::policy::{Action, Caller, Cluster, Denied, GrantRecord, KeyGrant, Permit, Rights, SealView, authorize};
 use crate::record::{Collection, Record, RecordKey, Table, Version, View};
 use crate::sealed_records::SealedRecords;
@@ -167,7 +168,7 @@ impl TestCluster {
         let mut keyring = Keyring::generate(&mut drbg);
         let founding = founding(&keyring);
         let lineage = Lineage(sha256(&[&founding.genesis.signed_bytes()]).0);
-        let all = KeyGrant { tenant: "acme".parse().unwrap(), key: None, encrypt: true, decrypt: true };
+        let all = KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::ciphers(true, true) };
         let req = ClusterInit {
             founding,
             administrators: vec![who(ADMIN)],
@@ -197,6 +198,7 @@ impl TestCluster {
             txn_count,
             now,
             clock: now,
+            rsa_key: None,
         }
     }
 

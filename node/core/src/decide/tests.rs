@@ -12,6 +12,7 @@ use crate::key::{Algorithm, KeyRecord, Labels, VERSIONS_MAX};
 use crate::keyring::Keyring;
 use crate::member_list::{Custodians, SignedGenesis};
 use crate::name::{KeyHash, Segment, TxnId};
+use crate::policy::UseSet;
 use crate::policy::*;
 use crate::record::{RecordKey, Table, Version};
 use crate::txn::{Conflict, Effect, Precondition};
@@ -28,7 +29,7 @@ enum Do {
 }
 
 fn ask() -> CreateKeyRequest {
-    CreateKeyRequest { algorithm: Algorithm::Aes256Gcm, labels: Labels::new() }
+    CreateKeyRequest { algorithm: Algorithm::Aes256Gcm, labels: Labels::new(), options: Default::default() }
 }
 
 fn lowest(number: u32) -> UpdateKeyRequest {
@@ -159,8 +160,16 @@ fn refuses_an_update_of_a_key_that_moved_on() {
     let (_, version) = act(&mut cluster, Do::Create, "invoices", TxnMetadata::default()).unwrap();
     let update = |cluster: &mut TestCluster, expected| {
         let labels = Some(Labels::from([("env".parse().unwrap(), "prod".parse().unwrap())]));
-        let (mut luck, req) =
-            (cluster.luck(), UpdateKeyRequest { labels, min_decrypt: None, expected: Some(expected) });
+        let (mut luck, req) = (
+            cluster.luck(),
+            UpdateKeyRequest {
+                labels,
+                min_decrypt: None,
+                expected: Some(expected),
+                protected: None,
+                rotation_period_ms: None,
+            },
+        );
         let decision =
             update_key(&cluster.txn_ctx(), cluster.permit(name("invoices")), req, TxnMetadata::default(), &mut luck)?;
         Ok::<_, Error>(cluster.apply(&decision.txn).unwrap())
@@ -271,8 +280,11 @@ fn the_page_travels_sealed_in_the_transaction() {
 fn lists_show_a_key_user_only_what_is_granted() {
     let mut cluster = TestCluster::founded();
     ["a", "b", "c"].iter().for_each(|key| drop(make(&mut cluster, key)));
-    let only =
-        KeyGrant { tenant: "acme".parse().unwrap(), key: Some("b".parse().unwrap()), encrypt: false, decrypt: true };
+    let only = KeyGrant {
+        tenant: "acme".parse().unwrap(),
+        key: Some("b".parse().unwrap()),
+        uses: UseSet::ciphers(false, true),
+    };
     let kinds = RoleSet::of(&[RoleKind::KeyUser]);
     give(&mut cluster, Role { identity: who(SECOND), kinds, grants: vec![only] }).unwrap();
     let names = |uri: &str| {
@@ -380,7 +392,7 @@ fn a_role_replaces_the_one_before() {
     assert_eq!(cluster.live(Table::Grant), 0);
     assert!(cluster.judged::<Encrypt>(USER, name("invoices")).is_err());
     let kinds = RoleSet::of(&[RoleKind::KeyUser]);
-    let grants = vec![KeyGrant { tenant: "acme".parse().unwrap(), key: None, encrypt: true, decrypt: false }];
+    let grants = vec![KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::ciphers(true, false) }];
     give(&mut cluster, Role { identity: who(USER), kinds, grants }).unwrap();
     assert!(cluster.judged::<Encrypt>(USER, name("invoices")).is_ok());
     assert!(cluster.judged::<Decrypt>(USER, name("invoices")).is_err());
@@ -390,9 +402,9 @@ fn a_role_replaces_the_one_before() {
 #[test]
 fn refuses_roles_that_contradict_themselves() {
     let mut cluster = TestCluster::founded();
-    let grant = KeyGrant { tenant: "acme".parse().unwrap(), key: None, encrypt: true, decrypt: true };
+    let grant = KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::ciphers(true, true) };
     let with = |kinds: &[RoleKind], grants: Vec<KeyGrant>| Role { grants, ..role(SECOND, kinds) };
-    let useless = KeyGrant { encrypt: false, decrypt: false, ..grant.clone() };
+    let useless = KeyGrant { uses: UseSet::ciphers(false, false), ..grant.clone() };
     let before = cluster.fingerprint();
     for bad in [
         with(&[], vec![]),

@@ -16,7 +16,7 @@ pub use operation::action::*;
 pub use operation::{Action, Cluster, Operation, Scope, action};
 pub use permit::{Denied, Permit, authorize};
 pub use rights::Rights;
-pub use role::{DeniedRecord, GRANTS_MAX, GrantRecord, KeyGrant, RoleBinding, RoleKind, RoleSet, Use};
+pub use role::{DeniedRecord, GRANTS_MAX, GrantRecord, KeyGrant, RoleBinding, RoleKind, RoleSet, Use, UseSet};
 
 #[cfg(test)]
 mod tests;

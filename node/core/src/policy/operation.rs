@@ -1,6 +1,7 @@
 //! All RPCs: as an enum with names and audit log numbers, and as types for permits.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::feature_level::FeatureLevel;
 use crate::name::{KeyName, Segment};
 
 /// What a permit covers: the whole cluster, one tenant, or one key.
@@ -149,9 +150,30 @@ operations! {
     67 Crypto  GenerateRandomBytes    Cluster;
     68 Crypto  GenerateMessageKey     KeyName;
     69 Crypto  OpenMessageKey         KeyName;
+    70 Crypto  Sign                   KeyName;
+    71 Crypto  Verify                 KeyName;
+    72 Crypto  Decapsulate            KeyName;
+    73 Keys    GetPublicKey           KeyName;
+    74 Keys    EnableKeyVersion       KeyName;
+    75 Keys    DisableKeyVersion      KeyName;
+    76 Keys    DestroyKeyVersion      KeyName;
+    77 Keys    RestoreKeyVersion      KeyName;
+    78 Keys    ImportKey              KeyName;
+    79 Keys    ExportKeyVersion       KeyName;
+    80 Keys    GetTenant              Segment;
+    81 Keys    UpdateTenant           Segment;
 }
 
 impl Operation {
+    /// The feature level from which on every member reads this operation's number in a record.
+    pub fn feature_level(self) -> FeatureLevel {
+        match self as u16 {
+            ..66 => FeatureLevel::FIRST,
+            66..70 => FeatureLevel(2),
+            70.. => FeatureLevel::KEY_LIFECYCLE,
+        }
+    }
+
     /// `path` may begin with a slash, as in HTTP/2.
     pub fn from_rpc(path: &str) -> Option<Operation> {
         let path = path.strip_prefix('/').unwrap_or(path);

@@ -10,6 +10,8 @@ use crate::time::UnixMs;
 pub const GRANTS_MAX: usize = 256;
 
 const FORMAT: u16 = 1;
+/// Of grants: a set of uses in place of two booleans.
+const FORMAT_WITH_USES: u16 = 2;
 
 words! {
     RoleKind {
@@ -21,7 +23,7 @@ words! {
         Custodian = 3 "custodian",
         /// Reads the audit log, roles and key metadata.
         Auditor = 4 "auditor",
-        /// Encrypts and decrypts with the keys of its grants.
+        /// Uses the keys of its grants.
         KeyUser = 5 "key_user",
     }
 }
@@ -93,10 +95,47 @@ impl Canonical for RoleBinding {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Use {
-    Encrypt,
-    Decrypt,
+words! {
+    /// What a grant allows. The number is its bit in a [`UseSet`].
+    Use {
+        Encrypt = 0 "encrypt",
+        Decrypt = 1 "decrypt",
+        Sign = 2 "sign",
+        Verify = 3 "verify",
+    }
+}
+
+/// Stored in 16 bits, so that further rights need no other format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UseSet(u16);
+
+impl UseSet {
+    pub fn of(uses: &[Use]) -> Self {
+        uses.iter().copied().collect()
+    }
+    /// The sets that format 1 holds.
+    pub fn ciphers(encrypt: bool, decrypt: bool) -> Self {
+        UseSet(u16::from(encrypt) | u16::from(decrypt) << 1)
+    }
+    pub fn has(self, usage: Use) -> bool {
+        self.0 & 1 << usage as u8 != 0
+    }
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+    pub fn iter(self) -> impl Iterator<Item = Use> {
+        Use::ALL.iter().copied().filter(move |usage| self.has(*usage))
+    }
+    /// True if the first release can read it.
+    pub fn is_of_first_level(self) -> bool {
+        self.0 <= UseSet::ciphers(true, true).0
+    }
+}
+
+impl FromIterator<Use> for UseSet {
+    fn from_iter<I: IntoIterator<Item = Use>>(uses: I) -> Self {
+        UseSet(uses.into_iter().fold(0, |bits, usage| bits | 1 << usage as u8))
+    }
 }
 
 /// A right to use one key, or all keys of a tenant.
@@ -105,8 +144,7 @@ pub struct KeyGrant {
     pub tenant: Segment,
     /// None: all keys of the tenant, future ones too.
     pub key: Option<Segment>,
-    pub encrypt: bool,
-    pub decrypt: bool,
+    pub uses: UseSet,
 }
 
 impl KeyGrant {
@@ -115,20 +153,7 @@ impl KeyGrant {
     }
 
     pub fn allows(&self, usage: Use) -> bool {
-        match usage {
-            Use::Encrypt => self.encrypt,
-            Use::Decrypt => self.decrypt,
-        }
-    }
-}
-
-impl Canonical for KeyGrant {
-    fn write(&self, w: &mut Writer) {
-        self.tenant.write(w);
-        w.option(self.key.as_ref()).bool(self.encrypt).bool(self.decrypt);
-    }
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(KeyGrant { tenant: Segment::read(r)?, key: r.option()?, encrypt: r.bool()?, decrypt: r.bool()? })
+        self.uses.has(usage)
     }
 }
 
@@ -140,17 +165,40 @@ pub struct GrantRecord {
     pub grants: Vec<KeyGrant>,
 }
 
+impl GrantRecord {
+    /// The lowest format that holds the record.
+    fn format(&self) -> u16 {
+        if self.grants.iter().all(|grant| grant.uses.is_of_first_level()) { FORMAT } else { FORMAT_WITH_USES }
+    }
+}
+
 impl Canonical for GrantRecord {
     fn write(&self, w: &mut Writer) {
-        w.u16(FORMAT);
+        let format = self.format();
+        w.u16(format);
         self.identity.write(w);
-        w.list(&self.grants);
+        w.u32(u32::try_from(self.grants.len()).expect("grants are bounded"));
+        for grant in &self.grants {
+            grant.tenant.write(w);
+            w.option(grant.key.as_ref());
+            match format {
+                FORMAT => w.bool(grant.allows(Use::Encrypt)).bool(grant.allows(Use::Decrypt)),
+                _ => w.u16(grant.uses.0),
+            };
+        }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+        let (format, identity, count) = (r.u16()?, Identity::read(r)?, r.u32()? as usize);
+        if count > GRANTS_MAX {
+            return Err(Malformed::Oversize);
         }
-        Ok(GrantRecord { identity: Identity::read(r)?, grants: r.list(GRANTS_MAX)? })
+        let grant = |_| {
+            let (tenant, key) = (Segment::read(r)?, r.option()?);
+            let uses = if format == FORMAT { UseSet::ciphers(r.bool()?, r.bool()?) } else { UseSet(r.u16()?) };
+            if uses == uses.iter().collect() { Ok(KeyGrant { tenant, key, uses }) } else { Err(Malformed::Unknown) }
+        };
+        let record = GrantRecord { identity, grants: (0..count).map(grant).collect::<Result<_, _>>()? };
+        if record.format() == format { Ok(record) } else { Err(Malformed::Unknown) }
     }
 }
 

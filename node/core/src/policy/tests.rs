@@ -55,8 +55,9 @@ macro_rules! allowed {
 
 fn leave(rights: &Rights, seal: SealView) -> String {
     allowed!(rights, seal;
-        CreateKey GetKey UpdateKey EnableKey DisableKey RotateKey Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey OpenMessageKey;
-        ListKeys;
+        CreateKey GetKey UpdateKey EnableKey DisableKey RotateKey Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey OpenMessageKey
+        Sign Verify Decapsulate GetPublicKey EnableKeyVersion DisableKeyVersion DestroyKeyVersion RestoreKeyVersion ImportKey ExportKeyVersion;
+        ListKeys GetTenant UpdateTenant;
         GetSealStatus GetClusterStatus Initialize AbandonInitialize BeginUnseal GetCeremony OfferShare SealNode SealAll
         RotateRoot AddSlot ListSlots RemoveSlot RequireSlots RotateBarrier ListShares ListTranscripts ProveShare BeginResharing GetResharing ConsentToResharing TransferLeader CreateJoinTicket SetMemberRole RetireMember SaveSnapshot BeginRecovery GetRecovery ConsentToRecovery
         RestoreSnapshot SetRole DeleteRole DenyCertificate AllowCertificate GetRole ListRoles ListDeniedCertificates TailAudit GetAuditHead ListApprovals ApproveRequest SetApprovalPolicy WithdrawRequest BatchEncrypt BatchDecrypt BatchReEncrypt Pipeline GenerateRandomBytes)
@@ -91,7 +92,8 @@ fn each_role_may_do_this_and_no_more() {
     );
     assert_eq!(
         open(&[Administrator]),
-        "CreateKey GetKey UpdateKey EnableKey DisableKey RotateKey ListKeys GetSealStatus GetClusterStatus BeginUnseal \
+        "CreateKey GetKey UpdateKey EnableKey DisableKey RotateKey GetPublicKey EnableKeyVersion DisableKeyVersion DestroyKeyVersion \
+         RestoreKeyVersion ImportKey ExportKeyVersion ListKeys GetTenant UpdateTenant GetSealStatus GetClusterStatus BeginUnseal \
          GetCeremony SealNode SealAll RotateRoot AddSlot ListSlots RemoveSlot RequireSlots RotateBarrier ListShares ListTranscripts BeginResharing GetResharing ConsentToResharing TransferLeader CreateJoinTicket SetMemberRole RetireMember SaveSnapshot BeginRecovery \
          GetRecovery ConsentToRecovery SetRole DeleteRole \
          DenyCertificate AllowCertificate GetRole ListRoles ListDeniedCertificates TailAudit GetAuditHead ListApprovals SetApprovalPolicy WithdrawRequest"
@@ -108,7 +110,7 @@ fn each_role_may_do_this_and_no_more() {
     );
     assert_eq!(
         open(&[Auditor]),
-        "GetKey ListKeys GetSealStatus GetClusterStatus ListSlots ListShares ListTranscripts GetResharing ConsentToResharing SaveSnapshot GetRecovery ConsentToRecovery GetRole ListRoles ListDeniedCertificates TailAudit GetAuditHead ListApprovals"
+        "GetKey GetPublicKey ListKeys GetTenant GetSealStatus GetClusterStatus ListSlots ListShares ListTranscripts GetResharing ConsentToResharing SaveSnapshot GetRecovery ConsentToRecovery GetRole ListRoles ListDeniedCertificates TailAudit GetAuditHead ListApprovals"
     );
 }
 
@@ -152,7 +154,7 @@ fn key_users_use_their_keys_and_know_of_no_others() {
     let rights = cluster.rights(&caller(USER));
     assert_eq!(
         leave(&rights, SealView::Open),
-        "GetKey Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey OpenMessageKey ListKeys GetSealStatus GetClusterStatus GetResharing ConsentToResharing GetRecovery \
+        "GetKey Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey OpenMessageKey Decapsulate GetPublicKey ListKeys GetSealStatus GetClusterStatus GetResharing ConsentToResharing GetRecovery \
          ConsentToRecovery BatchEncrypt \
          BatchDecrypt BatchReEncrypt Pipeline GenerateRandomBytes"
     );
@@ -167,7 +169,7 @@ fn key_users_use_their_keys_and_know_of_no_others() {
 #[test]
 fn administrators_never_use_keys() {
     let mut cluster = TestCluster::founded();
-    let grant = KeyGrant { tenant: "acme".parse().unwrap(), key: None, encrypt: true, decrypt: true };
+    let grant = KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::ciphers(true, true) };
     let record = GrantRecord { identity: who(ADMIN), grants: vec![grant] };
     cluster.plant(cluster.keyring.grant_record(&who(ADMIN)), &record.to_bytes());
     assert!(cluster.judged::<Encrypt>(ADMIN, name("invoices")).is_err());
@@ -186,8 +188,7 @@ fn re_encryption_asks_for_a_right_on_either_key() {
     let grant = |key: &str, encrypt: bool| KeyGrant {
         tenant: "acme".parse().unwrap(),
         key: Some(key.parse().unwrap()),
-        encrypt,
-        decrypt: !encrypt,
+        uses: UseSet::ciphers(encrypt, !encrypt),
     };
     let record = GrantRecord { identity: who(USER), grants: vec![grant("old", false), grant("new", true)] };
     cluster.plant(cluster.keyring.grant_record(&who(USER)), &record.to_bytes());
@@ -253,7 +254,7 @@ prop_compose! {
 
 prop_compose! {
     fn grant()(tenant in segment(), key in proptest::option::of(segment()), encrypt: bool, decrypt: bool) -> KeyGrant {
-        KeyGrant { tenant, key, encrypt, decrypt }
+        KeyGrant { tenant, key, uses: UseSet::ciphers(encrypt, decrypt) }
     }
 }
 

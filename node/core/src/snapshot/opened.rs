@@ -8,7 +8,7 @@ use crate::custody::key_slot::{SlotKek, SlotKind};
 use crate::custody::share::{Share, ShareContext, ShareError, combine};
 use crate::decide::open_material;
 use crate::error::InternalError;
-use crate::key::KeyRecord;
+use crate::key::{Algorithm, KeyRecord};
 use crate::keyring::Keyring;
 use crate::material::{Material, WrappingKeys};
 use crate::name::{KeyId, Lineage};
@@ -74,7 +74,8 @@ pub struct OpenedSnapshot {
     keyring: Keyring,
     wrapping_keys: WrappingKeys,
     lineage: Lineage,
-    keys: BTreeMap<KeyId, KeyRecord>,
+    /// An imported key may have the id of another one.
+    keys: BTreeMap<KeyId, Vec<KeyRecord>>,
 }
 
 impl OpenedSnapshot {
@@ -105,25 +106,27 @@ impl OpenedSnapshot {
         let wrapping_keys =
             WrappingKeys::open(sealed_records.open(&place, only(&place)?)?.expose(), &keyring, &lineage);
         let wrapping_keys = wrapping_keys.ok_or(InternalError("its bucket keys do not open"))?;
-        let mut keys = BTreeMap::new();
+        let mut keys = BTreeMap::<_, Vec<_>>::new();
         for (place, record) in sealed.0.iter().filter(|(place, _)| place.table == Table::Key) {
             let key: KeyRecord = sealed_records.value(place, record)?;
-            keys.insert(key.id, key);
+            keys.entry(key.id).or_default().push(key);
         }
         Ok(OpenedSnapshot { sealed, keyring, wrapping_keys, lineage, keys })
     }
 
     /// All keys, in every state.
     pub fn keys(&self) -> impl Iterator<Item = &KeyRecord> {
-        self.keys.values()
+        self.keys.values().flatten()
     }
 
-    /// The key of a ciphertext, with the material of its version. None if the snapshot has no such key or version.
+    /// The key of a ciphertext, with the material of its version. None if the snapshot has no such key or version, or the version
+    /// was destroyed before.
     pub fn material(&self, ciphertext: &CiphertextHeader) -> Result<Option<(&KeyRecord, Material)>, InternalError> {
-        let key = self.keys.get(&ciphertext.key);
-        let known =
-            |key: &&KeyRecord| key.version(ciphertext.version).is_some_and(|v| v.material == ciphertext.material);
-        let Some(key) = key.filter(known) else { return Ok(None) };
+        let opens = |key: &&KeyRecord| {
+            let version = key.version(ciphertext.version).filter(|_| key.algorithm == Algorithm::Aes256Gcm);
+            version.is_some_and(|version| version.material == ciphertext.material && !version.state.is_destroyed())
+        };
+        let Some(key) = self.keys.get(&ciphertext.key).into_iter().flatten().find(opens) else { return Ok(None) };
         let sealed_records = SealedRecords { keyring: &self.keyring, lineage: self.lineage };
         let record = |place: &RecordKey| self.sealed.0.get(place).cloned();
         Ok(Some((key, open_material(sealed_records, &self.wrapping_keys, key, ciphertext.version, record)?)))

@@ -164,7 +164,7 @@ fn check(req: &ClusterInit, keyring: &Keyring) -> Result<(), Error> {
         return Err(InvalidRequest::BadRequest("either custodians or a static slot").into());
     }
     if let Some(policy) = &req.approvals {
-        policy.suits(genesis.threshold, genesis.custodians.len())?;
+        policy.suits_new_cluster(genesis.threshold, genesis.custodians.len())?;
     }
     Ok(check_people(&req.administrators, &req.grants)?)
 }

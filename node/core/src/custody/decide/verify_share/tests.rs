@@ -57,7 +57,11 @@ fn no_key_is_made_before_every_custodian_has_shown_their_share() {
     let mut cluster = TestCluster::founded_with(false);
     let mut luck = cluster.luck();
     let mut makes = |cluster: &TestCluster| {
-        let req = CreateKeyRequest { algorithm: Algorithm::Aes256Gcm, labels: Labels::default() };
+        let req = CreateKeyRequest {
+            algorithm: Algorithm::Aes256Gcm,
+            labels: Labels::default(),
+            options: Default::default(),
+        };
         create_key(&cluster.txn_ctx(), cluster.permit(name("invoices")), req, TxnMetadata::default(), &mut luck)
             .map(drop)
     };

@@ -1,0 +1,150 @@
+//! The algorithms of keys. A key's algorithm says what the key does.
+
+use crate::error::{InvalidRequest, words};
+use Family::*;
+use Hash::*;
+
+/// One line for each algorithm: its number in records and in `keys.proto`, its name, and its parameters.
+macro_rules! algorithms {
+    ($($code:literal $variant:ident $word:literal $family:expr;)+) => {
+        words! {
+            /// The names are those of Google Cloud KMS, where it has one.
+            Algorithm { $($variant = $code $word),+ }
+        }
+
+        impl Algorithm {
+            pub fn family(self) -> Family {
+                match self { $(Algorithm::$variant => $family),+ }
+            }
+        }
+    };
+}
+
+algorithms! {
+    1  Aes256Gcm                "AES_256_GCM"                  Aes;
+    2  HmacSha256               "HMAC_SHA256"                  Hmac(Sha256);
+    3  HmacSha384               "HMAC_SHA384"                  Hmac(Sha384);
+    4  HmacSha512               "HMAC_SHA512"                  Hmac(Sha512);
+    5  EcSignEd25519            "EC_SIGN_ED25519"              Ed25519;
+    6  EcSignP256Sha256         "EC_SIGN_P256_SHA256"          Ecdsa(Curve::P256);
+    7  EcSignP384Sha384         "EC_SIGN_P384_SHA384"          Ecdsa(Curve::P384);
+    8  PqSignMlDsa44            "PQ_SIGN_ML_DSA_44"            MlDsa(MlDsaSet::Set44);
+    9  PqSignMlDsa65            "PQ_SIGN_ML_DSA_65"            MlDsa(MlDsaSet::Set65);
+    10 PqSignMlDsa87            "PQ_SIGN_ML_DSA_87"            MlDsa(MlDsaSet::Set87);
+    11 RsaSignPss2048Sha256     "RSA_SIGN_PSS_2048_SHA256"     Rsa(RsaScheme::Pss, 2048, Sha256);
+    12 RsaSignPss3072Sha256     "RSA_SIGN_PSS_3072_SHA256"     Rsa(RsaScheme::Pss, 3072, Sha256);
+    13 RsaSignPss4096Sha256     "RSA_SIGN_PSS_4096_SHA256"     Rsa(RsaScheme::Pss, 4096, Sha256);
+    14 RsaSignPss4096Sha512     "RSA_SIGN_PSS_4096_SHA512"     Rsa(RsaScheme::Pss, 4096, Sha512);
+    15 RsaSignPkcs12048Sha256   "RSA_SIGN_PKCS1_2048_SHA256"   Rsa(RsaScheme::Pkcs1, 2048, Sha256);
+    16 RsaSignPkcs13072Sha256   "RSA_SIGN_PKCS1_3072_SHA256"   Rsa(RsaScheme::Pkcs1, 3072, Sha256);
+    17 RsaSignPkcs14096Sha256   "RSA_SIGN_PKCS1_4096_SHA256"   Rsa(RsaScheme::Pkcs1, 4096, Sha256);
+    18 RsaSignPkcs14096Sha512   "RSA_SIGN_PKCS1_4096_SHA512"   Rsa(RsaScheme::Pkcs1, 4096, Sha512);
+    19 RsaDecryptOaep2048Sha256 "RSA_DECRYPT_OAEP_2048_SHA256" Rsa(RsaScheme::Oaep, 2048, Sha256);
+    20 RsaDecryptOaep3072Sha256 "RSA_DECRYPT_OAEP_3072_SHA256" Rsa(RsaScheme::Oaep, 3072, Sha256);
+    21 RsaDecryptOaep4096Sha256 "RSA_DECRYPT_OAEP_4096_SHA256" Rsa(RsaScheme::Oaep, 4096, Sha256);
+    22 RsaDecryptOaep4096Sha512 "RSA_DECRYPT_OAEP_4096_SHA512" Rsa(RsaScheme::Oaep, 4096, Sha512);
+    23 MlKem768                 "ML_KEM_768"                   MlKem768;
+    24 MlKem1024                "ML_KEM_1024"                  MlKem1024;
+    25 KemXwing                 "KEM_XWING"                    XWing;
+    26 EcdhX25519               "ECDH_X25519"                  X25519;
+    27 EcdhP256                 "ECDH_P256"                    Ecdh(Curve::P256);
+    28 EcdhP384                 "ECDH_P384"                    Ecdh(Curve::P384);
+    29 RsaOaep4096Sha256Aes256  "RSA_OAEP_4096_SHA256_AES_256" Rsa(RsaScheme::KeyWrap, 4096, Sha256);
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Family {
+    Aes,
+    Hmac(Hash),
+    Ed25519,
+    Ecdsa(Curve),
+    MlDsa(MlDsaSet),
+    /// With the length of the modulus, in bits.
+    Rsa(RsaScheme, usize, Hash),
+    MlKem768,
+    MlKem1024,
+    XWing,
+    X25519,
+    Ecdh(Curve),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hash {
+    Sha256,
+    Sha384,
+    Sha512,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Curve {
+    P256,
+    P384,
+}
+
+/// The parameter sets of FIPS 204 §4.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MlDsaSet {
+    Set44,
+    Set65,
+    Set87,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RsaScheme {
+    Pss,
+    Pkcs1,
+    Oaep,
+    /// Unwraps imported keys. It must never decrypt for a caller, who would learn those keys.
+    KeyWrap,
+}
+
+words! {
+    /// What a key can be asked to do. The word completes "this key cannot".
+    Purpose {
+        Encrypt = 1 "encrypt or decrypt",
+        Envelope = 2 "make data keys, or encrypt more than 64 KiB",
+        Sign = 3 "sign or verify",
+        Decapsulate = 4 "decapsulate",
+        PublicKey = 5 "give a public key",
+        Unwrap = 6 "unwrap imported keys",
+    }
+}
+
+impl Algorithm {
+    pub fn from_number(number: i32) -> Option<Algorithm> {
+        Algorithm::ALL.iter().copied().find(|algorithm| *algorithm as i32 == number)
+    }
+
+    pub fn purposes(self) -> &'static [Purpose] {
+        match self.family() {
+            Aes => &[Purpose::Encrypt, Purpose::Envelope],
+            Hmac(_) => &[Purpose::Sign],
+            Ed25519 | Ecdsa(_) | MlDsa(_) | Rsa(RsaScheme::Pss | RsaScheme::Pkcs1, ..) => {
+                &[Purpose::Sign, Purpose::PublicKey]
+            }
+            Rsa(RsaScheme::Oaep, ..) => &[Purpose::Encrypt, Purpose::PublicKey],
+            Rsa(RsaScheme::KeyWrap, ..) => &[Purpose::Unwrap, Purpose::PublicKey],
+            MlKem768 | MlKem1024 | XWing | X25519 | Ecdh(_) => &[Purpose::Decapsulate, Purpose::PublicKey],
+        }
+    }
+
+    pub fn check(self, purpose: Purpose) -> Result<(), InvalidRequest> {
+        if self.purposes().contains(&purpose) { Ok(()) } else { Err(InvalidRequest::WrongPurpose(self, purpose)) }
+    }
+
+    /// The hash whose digest a caller may send in place of the data to sign. None if the algorithm needs the data.
+    pub fn prehash(self) -> Option<Hash> {
+        match self.family() {
+            Ecdsa(Curve::P256) => Some(Sha256),
+            Ecdsa(Curve::P384) => Some(Sha384),
+            Rsa(RsaScheme::Pss | RsaScheme::Pkcs1, _, hash) => Some(hash),
+            Aes | Hmac(_) | Ed25519 | MlDsa(_) | Rsa(..) | MlKem768 | MlKem1024 | XWing | X25519 | Ecdh(_) => None,
+        }
+    }
+
+    /// True if one operation costs several times what the call around it does. A few thousand of them would delay Raft's
+    /// heartbeats, so they run on other threads.
+    pub fn is_slow(self) -> bool {
+        !matches!(self.family(), Aes | Hmac(_) | Ed25519 | Ecdsa(Curve::P256) | X25519)
+    }
+}

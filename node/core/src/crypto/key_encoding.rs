@@ -1,0 +1,123 @@
+//! Converts between the stored secret of a key and what other software reads: raw bytes for AES and HMAC, PKCS #8 for all others.
+
+use crate::algorithm::{Algorithm, Family, MlDsaSet};
+use crate::secret::SecretBytes;
+use aws_lc_rs::encoding::{AsBigEndian, AsDer, EcPrivateKeyBin, Pkcs8V1Der};
+use aws_lc_rs::signature::KeyPair;
+use aws_lc_rs::{agreement, rsa};
+use pkcs8::der::asn1::{AnyRef, BitStringRef, OctetStringRef, UintRef};
+use pkcs8::der::{Decode, Encode};
+use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef, SubjectPublicKeyInfoRef};
+
+const OTHER_KEY: &str = "does not hold a valid private key of this algorithm in PKCS #8";
+
+/// The secret to store for an imported key. The error completes a sentence whose subject is the file or field.
+pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes, &'static str> {
+    let bytes = encoded.expose();
+    match algorithm.family() {
+        Family::Aes if bytes.len() != 32 => Err("must hold exactly 32 raw bytes for an AES key"),
+        Family::Hmac(_) if !(32..=128).contains(&bytes.len()) => Err("must hold 32 to 128 raw bytes for an HMAC key"),
+        Family::Aes | Family::Hmac(_) => Ok(copy(bytes)),
+        Family::Ecdsa(curve) | Family::Ecdh(curve) => {
+            let key = agreement::PrivateKey::from_private_key_der(curve.group(), bytes).map_err(|_| OTHER_KEY)?;
+            let scalar: EcPrivateKeyBin = key.as_be_bytes().map_err(|_| OTHER_KEY)?;
+            Ok(copy(scalar.as_ref()))
+        }
+        Family::Rsa(_, bits, _) => decode_rsa(bits, bytes),
+        _ => SeedForm::of(algorithm).and_then(|form| form.seed(bytes)).map(copy).ok_or(OTHER_KEY),
+    }
+}
+
+/// The reverse of [`decode`]. None if `secret` is not of that algorithm.
+pub fn encode(algorithm: Algorithm, secret: &SecretBytes) -> Option<SecretBytes> {
+    match algorithm.family() {
+        Family::Aes | Family::Hmac(_) | Family::Rsa(..) => Some(copy(secret.expose())),
+        Family::Ecdsa(curve) | Family::Ecdh(curve) => {
+            let der: Pkcs8V1Der =
+                agreement::PrivateKey::from_private_key(curve.group(), secret.expose()).ok()?.as_der().ok()?;
+            Some(copy(der.as_ref()))
+        }
+        _ => {
+            let form = SeedForm::of(algorithm)?;
+            let inner = SecretBytes::take([form.prefix, secret.expose()].concat());
+            to_der(&PrivateKeyInfoRef::new(form.identifier, OctetStringRef::new(inner.expose()).ok()?))
+                .map(SecretBytes::take)
+        }
+    }
+}
+
+/// Also takes PKCS #1, which older versions of `openssl genrsa` write.
+fn decode_rsa(bits: usize, bytes: &[u8]) -> Result<SecretBytes, &'static str> {
+    let key = rsa::KeyPair::from_pkcs8(bytes).or_else(|_| rsa::KeyPair::from_der(bytes));
+    let key = key.map_err(|_| "does not hold a valid RSA private key of at least 2048 bits")?;
+    if strong_modulus_bits(key.public_key().as_ref())? != bits {
+        return Err("holds an RSA key of another length than the algorithm names");
+    }
+    let der: Pkcs8V1Der = key.as_der().map_err(|_| OTHER_KEY)?;
+    Ok(copy(der.as_ref()))
+}
+
+/// The length of the modulus in an RSAPublicKey (RFC 8017 §A.1.1). Refuses the small exponents that FIPS 186-5 §5.4 forbids.
+pub(super) fn strong_modulus_bits(public: &[u8]) -> Result<usize, &'static str> {
+    let [modulus, exponent] = pair::<UintRef<'_>>(public).map_err(|_| "does not hold an RSA key")?;
+    if exponent.as_bytes().len() < 3 {
+        return Err("holds an RSA key with a public exponent below 65,537");
+    }
+    let modulus = modulus.as_bytes();
+    Ok(modulus.len() * 8 - modulus.first().map_or(0, |byte| byte.leading_zeros() as usize))
+}
+
+/// For the algorithms whose public keys aws-lc-rs does not encode.
+pub(super) fn subject_public_key_info(algorithm: Algorithm, raw: &[u8]) -> Option<Vec<u8>> {
+    let subject_public_key = BitStringRef::from_bytes(raw).ok()?;
+    to_der(&SubjectPublicKeyInfoRef { algorithm: SeedForm::of(algorithm)?.identifier, subject_public_key })
+}
+
+/// How PKCS #8 holds a seed.
+struct SeedForm {
+    identifier: AlgorithmIdentifierRef<'static>,
+    /// Tag and length in front of the seed.
+    prefix: &'static [u8],
+    seed_bytes: usize,
+}
+
+impl SeedForm {
+    fn of(algorithm: Algorithm) -> Option<SeedForm> {
+        let (oid, prefix, seed_bytes): (_, &[u8], _) = match algorithm.family() {
+            Family::X25519 => ("1.3.101.110", &[0x04, 32], 32),
+            Family::Ed25519 => ("1.3.101.112", &[0x04, 32], 32),
+            Family::MlDsa(MlDsaSet::Set44) => ("2.16.840.1.101.3.4.3.17", &[0x80, 32], 32),
+            Family::MlDsa(MlDsaSet::Set65) => ("2.16.840.1.101.3.4.3.18", &[0x80, 32], 32),
+            Family::MlDsa(MlDsaSet::Set87) => ("2.16.840.1.101.3.4.3.19", &[0x80, 32], 32),
+            Family::MlKem768 => ("2.16.840.1.101.3.4.4.2", &[0x80, 64], 64),
+            Family::MlKem1024 => ("2.16.840.1.101.3.4.4.3", &[0x80, 64], 64),
+            Family::XWing => ("1.3.6.1.4.1.62253.25722", &[], 32),
+            Family::Aes | Family::Hmac(_) | Family::Ecdsa(_) | Family::Ecdh(_) | Family::Rsa(..) => return None,
+        };
+        let identifier = AlgorithmIdentifierRef { oid: ObjectIdentifier::new(oid).ok()?, parameters: None };
+        Some(SeedForm { identifier, prefix, seed_bytes })
+    }
+
+    fn seed<'a>(&self, der: &'a [u8]) -> Option<&'a [u8]> {
+        let info = PrivateKeyInfoRef::from_der(der).ok().filter(|info| info.algorithm == self.identifier)?;
+        let inner = info.private_key.as_bytes();
+        // OpenSSL writes ML-DSA and ML-KEM keys as a sequence of the seed and the expanded key.
+        let of_both = || pair::<&OctetStringRef>(inner).ok().map(|[seed, _]| seed.as_bytes());
+        inner.strip_prefix(self.prefix).or_else(of_both).filter(|seed| seed.len() == self.seed_bytes)
+    }
+}
+
+/// Reads a sequence of exactly two values.
+fn pair<'a, T: Decode<'a, Error = pkcs8::der::Error>>(der: &'a [u8]) -> pkcs8::der::Result<[T; 2]> {
+    AnyRef::from_der(der)?.sequence(|reader| Ok([T::decode(reader)?, T::decode(reader)?]))
+}
+
+fn to_der(value: &impl Encode) -> Option<Vec<u8>> {
+    let mut der = vec![0; value.encoded_len().ok()?.try_into().ok()?];
+    value.encode_to_slice(&mut der).ok()?;
+    Some(der)
+}
+
+fn copy(secret: &[u8]) -> SecretBytes {
+    SecretBytes::take(secret.to_vec())
+}

@@ -1,0 +1,57 @@
+//! Wraps keys for import and export, as `CKM_RSA_AES_KEY_WRAP` of PKCS #11: a one-time AES-256 key under RSA-OAEP with SHA-256,
+//! followed by the key under AES-KWP (RFC 5649).
+
+use super::key_encoding::strong_modulus_bits;
+use super::private::PrivateKey;
+use crate::drbg::Fresh;
+use crate::error::InternalError;
+use crate::secret::{Secret32, SecretBytes};
+use aws_lc_rs::key_wrap::{AES_256, AesKek, KeyWrapPadded};
+use aws_lc_rs::rsa::{OAEP_SHA256_MGF1SHA256, OaepPublicEncryptingKey, PublicEncryptingKey};
+use pkcs8::SubjectPublicKeyInfoRef;
+use zeroize::Zeroizing;
+
+/// Of our own wrapping keys, which have 4096 bits.
+const MODULUS_BYTES: usize = 512;
+const RECIPIENT_BITS_MIN: usize = 3_072;
+/// AES-KWP pads to 8 bytes, and adds 8.
+const KWP_EXTRA_BYTES_MAX: usize = 15;
+
+/// A public key that is strong enough to wrap keys for.
+pub struct WrapRecipient(PublicEncryptingKey);
+
+impl WrapRecipient {
+    /// `der` is a SubjectPublicKeyInfo. The error completes a sentence whose subject is the file or field.
+    pub fn parse(der: &[u8]) -> Result<WrapRecipient, &'static str> {
+        const WANTED: &str = "must hold an RSA public key of 3072 to 8192 bits";
+        let key = PublicEncryptingKey::from_der(der).map_err(|_| WANTED)?;
+        let info = SubjectPublicKeyInfoRef::try_from(der).map_err(|_| WANTED)?;
+        let bits = strong_modulus_bits(info.subject_public_key.raw_bytes())?;
+        if bits >= RECIPIENT_BITS_MIN { Ok(WrapRecipient(key)) } else { Err(WANTED) }
+    }
+
+    pub fn wrap(&self, key: &SecretBytes, one_time: Fresh<32>) -> Result<Vec<u8>, InternalError> {
+        let failed = |_| InternalError("a key could not be wrapped");
+        let (one_time, public) =
+            (Secret32::of(one_time), OaepPublicEncryptingKey::new(self.0.clone()).map_err(failed)?);
+        let mut wrapped = vec![0; public.ciphertext_size() + key.size_bytes() + KWP_EXTRA_BYTES_MAX];
+        let (front, rest) = wrapped.split_at_mut(public.ciphertext_size());
+        public.encrypt(&OAEP_SHA256_MGF1SHA256, one_time.expose(), front, None).map_err(failed)?;
+        let kek = AesKek::new(&AES_256, one_time.expose()).map_err(failed)?;
+        let length = front.len() + kek.wrap_with_padding(key.expose(), rest).map_err(failed)?.len();
+        wrapped.truncate(length);
+        Ok(wrapped)
+    }
+}
+
+/// None if `wrapped` is damaged, or was made for another wrapping key.
+pub fn unwrap(wrapping_key: &PrivateKey, wrapped: &[u8]) -> Option<SecretBytes> {
+    let (front, rest) = wrapped.split_at_checked(MODULUS_BYTES)?;
+    unwrap_kwp(wrapping_key.decrypt(front).ok()?.expose(), rest)
+}
+
+pub(super) fn unwrap_kwp(kek: &[u8], wrapped: &[u8]) -> Option<SecretBytes> {
+    let mut buffer = Zeroizing::new(vec![0; wrapped.len()]);
+    let key = AesKek::new(&AES_256, kek).ok()?.unwrap_with_padding(wrapped, &mut buffer).ok()?;
+    Some(SecretBytes::take(key.to_vec()))
+}

@@ -1,0 +1,111 @@
+//! Imports and exports versions of keys.
+
+use super::draft::Draft;
+use super::keys::{add_version, new_key, next_number, present, written};
+use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key};
+use crate::algorithm::{Algorithm, Purpose};
+use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::drbg::Drbg;
+use crate::error::{Error, InvalidRequest};
+use crate::key::{KeyRecord, KeyVersion, Labels};
+use crate::material::Origin;
+use crate::name::{KeyId, MaterialId};
+use crate::policy::{ExportKeyVersion, ImportKey, Permit};
+use crate::secret::SecretBytes;
+
+/// Names a version as its ciphertexts do. A version that is imported under the same id opens them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VersionId {
+    pub key: KeyId,
+    pub number: u32,
+    pub material: MaterialId,
+}
+
+impl Canonical for VersionId {
+    fn write(&self, w: &mut Writer) {
+        w.raw(&self.key.0).u32(self.number).raw(&self.material.0);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let id = VersionId { key: KeyId::read(r)?, number: r.u32()?, material: MaterialId::read(r)? };
+        if id.number > 0 { Ok(id) } else { Err(Malformed::Unknown) }
+    }
+}
+
+pub struct ImportKeyRequest {
+    pub algorithm: Algorithm,
+    /// Only for a new key.
+    pub labels: Labels,
+    pub version_id: Option<VersionId>,
+}
+
+/// Creates a key with `secret`, or adds a version to a key that was imported. The users of other keys rely on it that no person
+/// has ever seen their material.
+pub fn import_key(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<ImportKey>,
+    (req, secret): (&ImportKeyRequest, &SecretBytes),
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<KeyRecord>, Error> {
+    if req.algorithm.check(Purpose::Unwrap).is_ok() {
+        return Err(InvalidRequest::BadField("algorithm", "is that of wrapping keys, which cannot be imported").into());
+    }
+    let mut draft = Draft::by(txn_ctx, &permit);
+    let mut key = match read_key(txn_ctx, permit.key())? {
+        Some((key, _)) => check_addition(&key, req).map(|()| key)?,
+        None => {
+            let options = KeyOptions { rotation_period_ms: Some(0), ..KeyOptions::default() };
+            let new = CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone(), options };
+            let key = new_key(txn_ctx, &mut draft, permit.key(), new, drbg)?;
+            KeyRecord { id: req.version_id.map_or(key.id, |id| id.key), ..key }
+        }
+    };
+    let (number, material) = match req.version_id {
+        Some(id) => (id.number, id.material),
+        None => (next_number(&key)?, MaterialId(drbg.fresh().spend())),
+    };
+    // The id alone says where material is stored, so this import would overwrite that of another key.
+    let is_taken = txn_ctx.view.record(&txn_ctx.keyring.material_record(&key.id, number, &material)).is_some();
+    if is_taken || key.version(number).is_some() {
+        return Err(InvalidRequest::BadField("version_id", "names a version that this cluster has already").into());
+    }
+    let version = KeyVersion { origin: Origin::Imported, ..KeyVersion::new(number, material, txn_ctx.date()) };
+    add_version(txn_ctx, &mut draft, &mut key, version, secret, drbg)?;
+    written(draft, txn_ctx, key, metadata, drbg)
+}
+
+fn check_addition(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(), InvalidRequest> {
+    if key.versions.iter().all(|version| version.origin == Origin::Generated) {
+        return Err(InvalidRequest::BadField("name", "is that of a key that was generated here; choose a new name"));
+    }
+    if key.algorithm != req.algorithm {
+        return Err(InvalidRequest::BadField("algorithm", "differs from that of the existing key"));
+    }
+    if !req.labels.is_empty() && req.labels != key.labels {
+        return Err(InvalidRequest::BadField("labels", "differ from those of the existing key"));
+    }
+    if req.version_id.is_some_and(|id| id.key != key.id) {
+        return Err(InvalidRequest::BadField("version_id", "belongs to another key than the versions imported before"));
+    }
+    key.working().map(drop)
+}
+
+/// Records an export, and uses up its approvals. The wrapped key is made afterwards: stored as the answer, it would outlive the
+/// destruction of the version.
+pub fn export_key_version(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<ExportKeyVersion>,
+    number: u32,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<()>, Error> {
+    let (key, _) = present(txn_ctx, &permit)?;
+    if !key.policy.exportable {
+        let why = "this key was not created as exportable; to move its data, re-encrypt that with a key that was";
+        return Err(InvalidRequest::Unmet(why).into());
+    }
+    key.decrypting(number)?;
+    let mut draft = Draft::by(txn_ctx, &permit);
+    draft.rely(&txn_ctx.keyring.key_record(&key.name));
+    Ok(draft.finish(metadata, &[], (), drbg))
+}

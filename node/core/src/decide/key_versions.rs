@@ -1,0 +1,68 @@
+//! Enables and disables single versions of a key, schedules their destruction, and restores them.
+
+use super::draft::Draft;
+use super::keys::{present, written};
+use super::{Decision, TxnContext, TxnMetadata, VoterClocks, read_tenant};
+use crate::drbg::Drbg;
+use crate::error::{Error, InvalidRequest};
+use crate::key::{KeyRecord, VersionState};
+use crate::name::KeyName;
+use crate::policy::{Action, Permit};
+
+const PRIMARY: &str = "this is the primary version: rotate the key first, or destroy all of its versions";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VersionChange {
+    Enable,
+    Disable,
+    Destroy(VoterClocks),
+    Restore,
+}
+
+impl VersionChange {
+    /// The state of a version afterwards.
+    pub fn apply(self, state: VersionState, wait_ms: u64) -> Result<VersionState, InvalidRequest> {
+        use VersionState::{DestroyScheduled, Destroyed, Disabled, Enabled};
+        match (self, state) {
+            (_, Destroyed(at)) => Err(InvalidRequest::Destroyed(at)),
+            (VersionChange::Restore, DestroyScheduled(_)) => Ok(Disabled),
+            (_, DestroyScheduled(at)) => Err(InvalidRequest::DestroyScheduled(at)),
+            (VersionChange::Enable, Enabled | Disabled) => Ok(Enabled),
+            (VersionChange::Disable, Enabled | Disabled) => Ok(Disabled),
+            (VersionChange::Destroy(clocks), Enabled | Disabled) => {
+                Ok(DestroyScheduled(clocks.latest.plus_ms(wait_ms)))
+            }
+            (VersionChange::Restore, Enabled | Disabled) => {
+                Err(InvalidRequest::Unmet("there is no scheduled destruction to take back"))
+            }
+        }
+    }
+}
+
+/// Changes version `number`. Without one, changes all versions whose state allows it; at least one must.
+pub fn change_versions<A: Action<On = KeyName>>(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<A>,
+    (change, number): (VersionChange, Option<u32>),
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<KeyRecord>, Error> {
+    let ((mut key, _), mut draft) = (present(txn_ctx, &permit)?, Draft::by(txn_ctx, &permit));
+    let mut wait_ms = key.policy.destroy_wait_ms;
+    if let VersionChange::Destroy(_) = change {
+        if key.policy.protected {
+            return Err(InvalidRequest::Protected.into());
+        }
+        if number == Some(key.primary) {
+            return Err(InvalidRequest::Unmet(PRIMARY).into());
+        }
+        draft.rely(&txn_ctx.keyring.tenant_record(&key.name.tenant));
+        wait_ms = wait_ms.max(read_tenant(txn_ctx, &key.name.tenant)?.destroy_wait_ms);
+    }
+    let mut changed = Err(InvalidRequest::BadVersion);
+    for version in key.versions.iter_mut().filter(|version| number.is_none_or(|number| version.number == number)) {
+        changed = changed.or(change.apply(version.state, wait_ms).map(|state| version.state = state));
+    }
+    changed?;
+    written(draft, txn_ctx, key, metadata, drbg)
+}

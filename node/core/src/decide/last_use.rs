@@ -1,0 +1,36 @@
+//! Stores the days on which keys were used.
+
+use super::TxnContext;
+use super::draft::unasked;
+use crate::codec::Canonical;
+use crate::drbg::Drbg;
+use crate::error::InternalError;
+use crate::key::LastUse;
+use crate::name::KeyName;
+use crate::txn::Txn;
+use std::collections::BTreeMap;
+
+/// The day of use, by key and version.
+pub type KeyUses = BTreeMap<(KeyName, u32), u32>;
+
+pub fn read_last_use(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<LastUse, InternalError> {
+    let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.last_use_record(name))?;
+    Ok(found.map(|(last_use, _)| last_use).unwrap_or_default())
+}
+
+/// None if the records know all of these uses already.
+pub fn note_uses(txn_ctx: &TxnContext<'_>, uses: &KeyUses, drbg: &mut Drbg) -> Result<Option<Txn>, InternalError> {
+    let mut changed = BTreeMap::new();
+    for ((name, version), day) in uses {
+        let mut last_use = changed.get(name).cloned().map_or_else(|| read_last_use(txn_ctx, name), Ok)?;
+        if last_use.note(*version, *day) {
+            changed.insert(name, last_use);
+        }
+    }
+    let put = |(name, last_use): (&KeyName, LastUse)| {
+        let place = txn_ctx.keyring.last_use_record(name);
+        txn_ctx.sealed_records().put(place, txn_ctx.view.version(&place), &last_use.to_bytes(), drbg)
+    };
+    let puts: Vec<_> = changed.into_iter().map(put).collect();
+    Ok((!puts.is_empty()).then(|| unasked(txn_ctx, Vec::new(), puts, Vec::new(), drbg)))
+}

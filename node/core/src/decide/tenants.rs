@@ -1,0 +1,88 @@
+//! The policies of tenants.
+
+use super::draft::Draft;
+use super::{Decision, TxnContext, TxnMetadata};
+use crate::codec::Canonical;
+use crate::drbg::Drbg;
+use crate::error::{Error, InternalError, InvalidRequest};
+use crate::key::{KEYS_MAX, TenantPolicy};
+use crate::name::Segment;
+use crate::policy::{Permit, UpdateTenant};
+use crate::record::{Collection, Table};
+use crate::txn::Precondition;
+
+/// None keeps a setting, and 0 removes it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UpdateTenantRequest {
+    pub rotation_period_ms: Option<u64>,
+    pub destroy_wait_ms: Option<u64>,
+    pub keys_max: Option<u32>,
+}
+
+pub fn read_tenant(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> Result<TenantPolicy, InternalError> {
+    let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.tenant_record(tenant))?;
+    Ok(found.map(|(policy, _)| policy).unwrap_or_default())
+}
+
+pub fn update_tenant(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<UpdateTenant>,
+    req: UpdateTenantRequest,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<TenantPolicy>, Error> {
+    if req == UpdateTenantRequest::default() {
+        return Err(InvalidRequest::BadRequest("rotation_period, destroy_scheduled_duration or keys_max").into());
+    }
+    let (mut draft, mut policy) = (Draft::by(txn_ctx, &permit), read_tenant(txn_ctx, permit.on())?);
+    policy.rotation_period_ms = req.rotation_period_ms.unwrap_or(policy.rotation_period_ms);
+    policy.destroy_wait_ms = req.destroy_wait_ms.unwrap_or(policy.destroy_wait_ms);
+    match req.keys_max {
+        None => {}
+        Some(0) => (policy.keys_max, policy.keys) = (0, 0),
+        Some(most @ 1..=KEYS_MAX) if policy.keys_max > 0 => policy.keys_max = most,
+        Some(most @ 1..=KEYS_MAX) => {
+            let keys = Collection { table: Table::Key, tenant: txn_ctx.keyring.tenant_tag(permit.on()) };
+            draft.also(Precondition::Members(keys, txn_ctx.view.members_version(&keys)));
+            (policy.keys_max, policy.keys) = (most, count(txn_ctx, &keys, most));
+        }
+        Some(_) => {
+            return Err(InvalidRequest::BadField("keys_max", "must be 100,000 at most, or 0 for no quota").into());
+        }
+    }
+    if policy.keys > policy.keys_max {
+        return Err(InvalidRequest::BadField("keys_max", "is below the number of keys that the tenant has").into());
+    }
+    let bytes = policy.to_bytes();
+    draft.put_sealed(txn_ctx.keyring.tenant_record(permit.on()), &bytes, drbg);
+    Ok(draft.finish(metadata, &bytes, policy, drbg))
+}
+
+/// Stops soon after `most`.
+fn count(txn_ctx: &TxnContext<'_>, keys: &Collection, most: u32) -> u32 {
+    let (mut count, mut after) = (0, None);
+    while count <= most {
+        let page = txn_ctx.view.members(keys, after, 256);
+        let Some((last, _)) = page.last() else { break };
+        (count, after) = (count + page.len() as u32, Some(last.tag));
+    }
+    count
+}
+
+/// Counts a new key against the quota, if there is one, and returns the policy for it.
+pub(super) fn admit_key(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut Draft<'_, '_>,
+    tenant: &Segment,
+    drbg: &mut Drbg,
+) -> Result<TenantPolicy, Error> {
+    let (place, policy) = (txn_ctx.keyring.tenant_record(tenant), read_tenant(txn_ctx, tenant)?);
+    draft.rely(&place);
+    if policy.keys_max > 0 {
+        if policy.keys >= policy.keys_max {
+            return Err(InvalidRequest::TooMany("keys in this tenant: raise its quota, keys_max").into());
+        }
+        draft.put_sealed(place, &TenantPolicy { keys: policy.keys + 1, ..policy }.to_bytes(), drbg);
+    }
+    Ok(policy)
+}
