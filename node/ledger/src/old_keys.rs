@@ -1,9 +1,11 @@
 //! Removes replaced keys from this node's disk. After a change of the root key or of the shares, the newest records open only with the new
-//! ones. But the log and the files of the storage engine still contain the old keyring, and key slots that the old shares open.
+//! ones. But the log and the files of the storage engine still contain the old keyring, and key slots that the old shares open. The same holds for
+//! the material of a destroyed key version.
 
 use crate::raft::Raft;
 use crate::raft::log::Log;
 use crate::raft::store::SharedState;
+use claviger_core::record::{RecordKey, View};
 use claviger_env::disk::{Batch, Disk, DiskFailed, Space};
 use claviger_env::runtime;
 use claviger_env::watch;
@@ -13,13 +15,15 @@ use std::time::Duration;
 
 /// Number of the config up to which old keys were removed, in 8 bytes.
 const DONE: &[u8] = b"old-keys-removed";
+/// Revision of the destruction up to which material was removed, in 8 bytes.
+const DESTROYED: &[u8] = b"destroyed-keys-removed";
 /// How long to wait after a new config, because several may come in a row.
 const QUIET: Duration = Duration::from_secs(60);
 
 /// How long a leader waits for followers that lack some of the log. Otherwise a snapshot transfer to them would have to begin again.
 const FOLLOWERS_WAIT: Duration = Duration::from_secs(3_600);
 
-/// Removes old keys after each new config: keys change only with a config.
+/// Removes old keys after each new config, and after each destruction of a key version.
 pub(crate) struct OldKeys {
     pub raft: Raft,
     pub log: Log,
@@ -55,11 +59,10 @@ impl OldKeys {
 
     async fn keep_removed(&self) -> Result<(), Ended> {
         let mut revision = self.shared_state.revision.subscribe();
-        let mut done =
-            self.disk.read(Space::Node, DONE)?.and_then(|bytes| Some(u64::from_be_bytes(bytes[..].try_into().ok()?)));
+        let mut done = (self.stored(DONE)?, self.stored(DESTROYED)?.unwrap_or(0));
         loop {
             let newest = self.newest_header();
-            if newest.is_none() || newest == done {
+            if newest.is_none() || (newest, self.last_destruction()) == done {
                 revision.changed().await?;
                 continue;
             }
@@ -67,6 +70,7 @@ impl OldKeys {
             if self.newest_header() != newest {
                 continue;
             }
+            let destruction = self.last_destruction();
             self.forget_log().await?;
             // A view that was pinned before keeps the old log on the disk. The next revision may be such a view, so wait for the one after it.
             let mut next = self.shared_state.revision.subscribe();
@@ -75,10 +79,21 @@ impl OldKeys {
             self.disk.compact().await?;
             let mut batch = Batch::default();
             batch.put(Space::Node, DONE, newest.unwrap_or_default().to_be_bytes().to_vec());
+            if destruction > 0 {
+                batch.put(Space::Node, DESTROYED, destruction.to_be_bytes().to_vec());
+            }
             self.disk.write(batch).await?;
             tracing::info!("old keys were removed from this disk");
-            done = newest;
+            done = (newest, destruction);
         }
+    }
+
+    fn stored(&self, name: &[u8]) -> Result<Option<u64>, DiskFailed> {
+        Ok(self.disk.read(Space::Node, name)?.and_then(|bytes| Some(u64::from_be_bytes(bytes[..].try_into().ok()?))))
+    }
+
+    fn last_destruction(&self) -> u64 {
+        self.shared_state.view.read().version(&RecordKey::last_destruction())
     }
 
     fn newest_header(&self) -> Option<u64> {

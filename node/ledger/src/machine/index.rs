@@ -3,8 +3,8 @@
 use super::AppliedState;
 use claviger_core::name::Digest;
 use claviger_core::record::{RecordKey, Version};
+use claviger_core::sharded_map::ShardedMap;
 use parking_lot::RwLock;
-use std::collections::BTreeMap;
 
 /// The record or tombstone at a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(crate) struct Index(RwLock<Slots>);
 
 #[derive(Default)]
 struct Slots {
-    by_key: BTreeMap<RecordKey, Slot>,
+    by_key: ShardedMap<RecordKey, Slot>,
     /// The `txn_count` at which the last tombstone was removed. Before that count, a key without a slot may have had one.
     buried_at: u64,
 }

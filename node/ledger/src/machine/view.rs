@@ -49,6 +49,10 @@ impl LedgerView {
         self.0.chain.head()
     }
 
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.0.feature_level
+    }
+
     /// The newest member list. `None` before the cluster init.
     pub fn roster(&self) -> Option<&MemberList> {
         self.0.chain.roster()
