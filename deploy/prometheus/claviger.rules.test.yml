@@ -102,6 +102,20 @@ tests:
         eval_time: 30m
         exp_samples: []
 
+  - name: an overdue rotation fires, and so does one use of a key that waits for its destruction
+    interval: 1m
+    input_series:
+      - { series: 'claviger_keys_rotation_overdue{job="claviger", cluster="acme", instance="node-1"}', values: "2+0x10 0+0x80" }
+      - { series: 'claviger_requests_total{job="claviger", cluster="acme", operation="Decrypt", outcome="destroy_scheduled"}', values: "_x5 1+0x85" }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname=~"ClavigerRotationOverdue|ClavigerKeyPendingDestructionUsed", alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - value: 2
+      - expr: ALERTS{alertname=~"ClavigerRotationOverdue|ClavigerKeyPendingDestructionUsed"}
+        eval_time: 80m
+        exp_samples: []
+
   - name: an older barrier term that stays is told, and not one that records follow
     interval: 1m
     input_series:

@@ -139,6 +139,31 @@ groups:
             attacker may have copied its disk: identify the node (`journalctl -u clavigerd`), remove it
             (`claviger operator remove`), then rotate the keys.
 
+      - alert: ClavigerRotationOverdue
+        expr: claviger_keys_rotation_overdue > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Claviger node {{ $labels.instance }} sees {{ $value }} keys whose rotation is more than a day late"
+          description: >-
+            If a key has 4,096 versions, the node's log names its id: destroy old versions. Otherwise the clocks of most voters are
+            a day behind that of this node: set the wrong ones.
+
+      # The counter appears with the first refusal, which increase() alone would miss.
+      - alert: ClavigerKeyPendingDestructionUsed
+        expr: >-
+          sum by (job, cluster) (
+            increase(claviger_requests_total{outcome="destroy_scheduled"}[1h]) > 0
+            or (claviger_requests_total{outcome="destroy_scheduled"} unless claviger_requests_total offset 1h)
+          )
+        labels:
+          severity: warning
+        annotations:
+          summary: "A caller of Claviger cluster {{ $labels.cluster }} needs a key that is scheduled for destruction"
+          description: >-
+            `claviger audit search --refused` names the caller and the key. `claviger key restore` brings the version
+            back until its wait ends.
+
       - alert: ClavigerOldTermStays
         expr: max by (job, cluster) (claviger_barrier_terms) > 1
         for: 6h

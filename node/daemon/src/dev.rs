@@ -7,7 +7,7 @@ use crate::{
 use claviger_core::{
     error::{Error, InvalidRequest},
     name::{Identity, NodeId, Segment},
-    policy::{GrantRecord, KeyGrant},
+    policy::{GrantRecord, KeyGrant, Use, UseSet},
 };
 use claviger_env::entropy::Entropy;
 use claviger_server::InitRequest;
@@ -44,6 +44,7 @@ type Oops = Box<dyn std::error::Error>;
 /// A development node's folder and configuration.
 pub struct Home {
     pub config: Config,
+    pub short_periods: bool,
     folder: PathBuf,
 }
 
@@ -61,14 +62,14 @@ impl Home {
         if !folder.join("tls").exists() {
             furnish(&folder)?;
         }
-        Ok(Home { config: config(&folder, listen)?, folder })
+        Ok(Home { config: config(&folder, listen)?, short_periods: false, folder })
     }
 
     /// One administrator, who creates keys, and one program, which may use every key of the tenant `default`. No
     /// identity has both roles, not even here.
     pub fn init_request(&self) -> InitRequest {
         let tenant = TENANT.parse().expect("a constant name");
-        let all = KeyGrant { tenant, key: None, encrypt: true, decrypt: true };
+        let all = KeyGrant { tenant, key: None, uses: UseSet::of(Use::ALL) };
         let grants = vec![GrantRecord { identity: identity(APP), grants: vec![all] }];
         let (administrators, custodians) = (vec![identity(ME)], Vec::new());
         InitRequest { threshold: 0, custodians, administrators, grants, unproven: false, approvals: None }

@@ -98,11 +98,12 @@ pub fn run_beside(file: &Path, beside: Beside) -> Done {
 ///
 /// # Errors
 /// As [`run`].
-pub fn develop(data: &Path, listen: SocketAddr) -> Done {
+pub fn develop(data: &Path, listen: SocketAddr, short_periods: bool) -> Done {
     hardening::harden()?;
     // The shell does not replace `~` in `--data=~/dev`.
     let data = data.to_str().and_then(|text| config::located(Path::new(""), text)).unwrap_or_else(|| data.to_owned());
-    let home = dev::Home::take(&data, listen)?;
+    let mut home = dev::Home::take(&data, listen)?;
+    home.short_periods = short_periods;
     logs::start(&home.config.log);
     wiring::run(home.config.clone(), Some(home), None, Around::default())
 }

@@ -53,6 +53,9 @@ enum Verb {
         /// The address on which it listens for callers.
         #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7001")]
         listen: SocketAddr,
+        /// Accept rotation periods and waits for destruction from one second on, to try them.
+        #[arg(long)]
+        short_periods: bool,
     },
     /// Print the version.
     Version,
@@ -68,7 +71,7 @@ fn main() -> ExitCode {
         Verb::HsmKey { config, pin_file } => {
             clavigerd::make_hsm_key(&config, pin_file.as_deref()).and_then(|text| say(&text))
         }
-        Verb::Dev { data, listen } => clavigerd::develop(&data, listen),
+        Verb::Dev { data, listen, short_periods } => clavigerd::develop(&data, listen, short_periods),
         Verb::Version => say(&format!("clavigerd {}\n", env!("CARGO_PKG_VERSION"))),
     };
     match done {

@@ -122,7 +122,11 @@ async fn live(config: Config, home: Option<Home>, ticket: Option<Ticket>, around
         entropy: Arc::new(MachineEntropy),
     };
     let is_told_how_to_begin = home.is_some() || ticket.is_some();
-    let node = Arc::new(Node::start(env, node_config(&config, ticket)?).await?);
+    let mut node_config = node_config(&config, ticket)?;
+    if home.as_ref().is_some_and(|home| home.short_periods) {
+        node_config.period_min = Duration::from_secs(1);
+    }
+    let node = Arc::new(Node::start(env, node_config).await?);
     let running = Running::start(&config, &node, &tls, disk.clone(), sockets, around.beside);
     let following = tokio::spawn(tls.follow(hangup));
     if let Some(home) = &home {
@@ -184,6 +188,7 @@ fn node_config(config: &Config, ticket: Option<Ticket>) -> Result<NodeConfig, St
         audit_kept: (config.audit_keep_days > 0).then(|| Duration::from_secs(config.audit_keep_days * DAY_SECONDS)),
         reflection: config.listen.reflection,
         process: std::process::id(),
+        period_min: NodeConfig::PERIOD_MIN,
         request_wait: NodeConfig::REQUEST_WAIT,
         // An election takes two or three election timeouts.
         leader_wait: NodeConfig::LEADER_WAIT.max(Duration::from_millis(4 * raft.election_max_ms)),

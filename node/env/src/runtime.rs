@@ -271,6 +271,19 @@ pub fn timeout_at<F: Future>(instant: Instant, future: F) -> Timeout<F> {
     timeout(instant.remaining(), future)
 }
 
+/// Runs a long computation on another thread, so that it delays no task. A simulated node runs it in place.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    if here().is_some() {
+        return work();
+    }
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(done) => done,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops this task next.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
 pub async fn yield_now() {
     tokio::task::yield_now().await;
 }

@@ -8,6 +8,7 @@ use crate::service::Service;
 use crate::unsealer::{Unsealer, attend, follow_terms, gather, probe};
 use claviger_core::decide;
 use claviger_core::error::Error;
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::TxnId;
 use claviger_env::{entropy, runtime};
 use claviger_ledger::RaftRole;
@@ -25,6 +26,9 @@ const TIME_EVERY: Duration = Duration::from_secs(1);
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 /// How often a node with a static slot checks whether its state is confirmed.
 const STATIC_AGAIN: Duration = Duration::from_secs(1);
+/// How often first uses of keys are stored, and how many in one transaction.
+const USES_EVERY: Duration = Duration::from_secs(1);
+const USES_AT_ONCE: usize = 128;
 /// Requests that are checked at once.
 const REQUESTS_AT_ONCE: usize = 256;
 
@@ -41,6 +45,8 @@ pub(crate) fn start(unsealer: &Arc<Unsealer>, health: Health) {
     task(gather(Arc::downgrade(unsealer)));
     task(follow_terms(Arc::downgrade(unsealer)));
     task(raise_feature_level(Arc::downgrade(&unsealer.membership)));
+    task(crate::key_schedule::run(Arc::downgrade(service)));
+    task(store_last_use(Arc::downgrade(service)));
     task(keep_time(Arc::downgrade(service)));
     task(join(unsealer.membership.clone()));
 }
@@ -96,8 +102,9 @@ async fn keep_time(service: Weak<Service>) {
 }
 
 async fn raise_feature_level(membership: Weak<Membership>) {
+    let Some(wanted) = membership.upgrade().map(|membership| membership.service.level_wanted.clone()) else { return };
     loop {
-        runtime::sleep(LEVEL_EVERY).await;
+        let _ = runtime::timeout(LEVEL_EVERY, wanted.notified()).await;
         let Some(membership) = membership.upgrade() else { return };
         if let Err(why) = membership.raise_feature_level().await {
             tracing::debug!(%why, "a higher feature level waits");
@@ -105,7 +112,42 @@ async fn raise_feature_level(membership: Weak<Membership>) {
     }
 }
 
+async fn store_last_use(service: Weak<Service>) {
+    loop {
+        runtime::sleep(USES_EVERY).await;
+        let Some(service) = service.upgrade() else { return };
+        // After an error the uses stay in the cache, for the next round.
+        while service.store_some_uses().await == Ok(true) {
+            runtime::yield_now().await;
+        }
+    }
+}
+
 impl Service {
+    /// True if more may wait.
+    async fn store_some_uses(&self) -> Result<bool, Error> {
+        let (uses, txn) = {
+            let (opened, view) = (self.seal.opened()?, self.ledger.view());
+            let uses = opened.key_cache.uses(USES_AT_ONCE);
+            if uses.is_empty() || view.feature_level() < FeatureLevel::KEY_LIFECYCLE {
+                return Ok(false);
+            }
+            let txn = decide::note_uses(
+                &opened.txn_ctx(&view, self.env.clock.now()),
+                &uses,
+                &mut entropy::drbg(&*self.env.entropy),
+            )?;
+            (uses, txn)
+        };
+        if let Some(txn) = txn
+            && !self.bookkeeping(txn).await?
+        {
+            return Ok(false);
+        }
+        self.seal.opened()?.key_cache.forget_uses(&uses);
+        Ok(uses.len() == USES_AT_ONCE)
+    }
+
     /// Deletes expired requests after `after`, and returns where to continue. Several nodes do this; one of them is accepted.
     async fn expire_some(&self, after: Option<[u8; 32]>) -> Result<Option<[u8; 32]>, Error> {
         let (txn, next) = {

@@ -21,16 +21,22 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let name = || KEY.to_owned();
     let plaintext = b"secret".as_slice().into();
     let encrypt = v1::EncryptRequest { name: name(), plaintext, context: context.clone(), read };
-    let decrypt = v1::DecryptRequest { name: name(), ciphertext: vec![1; 140].into(), context: context.clone(), read };
+    let decrypt = v1::DecryptRequest {
+        name: name(),
+        ciphertext: vec![1; 140].into(),
+        context: context.clone(),
+        read,
+        version: 0,
+    };
     let unread = v1::EncryptRequest { read: None, ..encrypt.clone() };
     let batch = v1::BatchEncryptRequest { requests: vec![unread.clone(), unread], read };
     let item = |req| v1::PipelineRequest { id: 1, ask: Some(req) };
-    let grant = v1::KeyGrant { key: "tenants/acme/keys/*".into(), encrypt: true, decrypt: false };
+    let grant = v1::KeyGrant { key: "tenants/acme/keys/*".into(), encrypt: true, ..Default::default() };
     let kinds = vec![v1::RoleKind::KeyUser.into()];
     let role = Some(v1::Role { identity: WHO.into(), kinds, keys: vec![grant], revision: 0 });
     let labels = [("env".to_owned(), "prod".to_owned())].into();
     let request_id = vec![9; 16].into();
-    let create = v1::CreateKeyRequest { name: name(), algorithm: 1, labels, request_id };
+    let create = v1::CreateKeyRequest { name: name(), algorithm: 1, labels, request_id, ..Default::default() };
     let list = v1::ListKeysRequest { parent: "tenants/acme".into(), page_size: 10, ..Default::default() };
     let signing_key = vec![7; 32].into();
     let duties = vec![8; 64].into();

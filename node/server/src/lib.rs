@@ -1,5 +1,5 @@
 //! claviger-server: the node. `api` translates gRPC; `service` authorises, acts and records; `unsealer` opens and seals the node; `seal`
-//! holds what the root key decrypts; `key_cache` holds the keys in use; `audit` is the audit log; `authorizer` decides what a caller may
+//! holds what the root key decrypts; `key_cache` holds the keys in use; `key_schedule` rotates and destroys those that are due; `audit` is the audit log; `authorizer` decides what a caller may
 //! do; `membership` changes the members; `peers` answers other nodes. [`Node::start`] connects them.
 
 mod api;
@@ -10,6 +10,7 @@ mod background;
 #[doc(hidden)]
 pub mod fuzz;
 mod key_cache;
+mod key_schedule;
 pub mod membership;
 #[cfg(test)]
 mod memory;
@@ -26,7 +27,7 @@ mod watcher;
 pub use api::{ANSWER_STREAMS, Connection, REQUEST_STREAMS, Sending, Sent, Unread};
 pub use audit::AuditLogFailed;
 pub use authorizer::{Leaf, read_leaf};
-pub use key_cache::{Decrypted, Encrypted, ReEncrypted};
+pub use key_cache::{Decrypted, Encrypted, Exported, PublicKey, ReEncrypted, Signed};
 pub use metrics::Metrics;
 pub use node::{Ended, Env, Node, NodeConfig, StartFailed, Timings, Unseal};
 pub use unsealer::{InitOutcome, InitRequest, Module};

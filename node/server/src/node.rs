@@ -8,7 +8,7 @@ use crate::membership::Membership;
 use crate::metrics::{Metrics, Now};
 use crate::peers::PeerHandler;
 use crate::seal::Seal;
-use crate::service::{CallerLimit, OfCallers, Service};
+use crate::service::{CallerLimit, OfCallers, Service, Workers};
 use crate::unsealer::{InitOutcome, InitRequest, Module, Unsealer};
 use crate::watcher::Watcher;
 use claviger_core::audit::AuditRecord;
@@ -97,11 +97,14 @@ pub struct NodeConfig {
     pub leader_wait: Duration,
     /// The feature level that this node reports to support: [`FeatureLevel::SUPPORTED`], or less in tests of an upgrade.
     pub feature_level: FeatureLevel,
+    /// The shortest rotation period and wait for destruction: [`NodeConfig::PERIOD_MIN`], or less to try them.
+    pub period_min: Duration,
     /// For a node that belongs to no cluster yet.
     pub ticket: Option<Ticket>,
 }
 
 impl NodeConfig {
+    pub const PERIOD_MIN: Duration = Duration::from_secs(86_400);
     /// The default of [`NodeConfig::request_wait`].
     pub const REQUEST_WAIT: Duration = Duration::from_secs(30);
     /// The default of [`NodeConfig::leader_wait`]: several elections, and less than callers have time for.
@@ -181,6 +184,8 @@ impl Node {
             seal: Seal::new(ledger.clone()),
             audit_log,
             metrics: Metrics::new(env.clock.now()),
+            workers: Workers::new(),
+            level_wanted: Arc::default(),
             saving: Arc::default(),
             streams: CallerLimit::for_streams(),
             long_calls: CallerLimit::for_long_calls(),
@@ -281,6 +286,10 @@ impl Node {
     pub fn metrics_text(&self) -> String {
         let service = &self.service;
         let clock = &service.env.clock;
+        service
+            .metrics
+            .uses_waiting
+            .set(service.seal.opened().map_or(0, |opened| opened.key_cache.uses_waiting() as i64));
         service.metrics.text(&Now {
             ledger: service.ledger.metrics(),
             open: service.seal.is_open(),

@@ -101,6 +101,7 @@ impl Opened {
             txn_count: revision.txn_count,
             now: revision.cluster_time,
             clock,
+            rsa_key: None,
         }
     }
 }

@@ -239,6 +239,7 @@ impl TestCluster {
             request_wait: Duration::from_secs(5),
             leader_wait: NodeConfig::LEADER_WAIT,
             feature_level: self.reads.lock().get(&n).copied().unwrap_or(FeatureLevel::SUPPORTED),
+            period_min: NodeConfig::PERIOD_MIN,
             ticket: None,
         }
     }

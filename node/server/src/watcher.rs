@@ -35,7 +35,11 @@ impl Observer for Watcher {
     fn applied(&self, changed: &[RecordKey], _: &Revision) {
         let Some(unsealer) = self.unsealer() else { return };
         if let Ok(opened) = unsealer.service.seal.opened() {
-            opened.key_cache.forget(changed);
+            // A new keyring comes with a new cache.
+            match changed.contains(&RecordKey::only(Table::Keyring)) {
+                true => opened.key_cache.forget_all(),
+                false => opened.key_cache.forget(changed),
+            }
         }
         if changed.iter().any(|key| key.table == Table::ClusterConfig) {
             unsealer.follow_seal_epoch();

@@ -47,6 +47,8 @@ fn secrets_come_out_in_few_places() {
         "node/server/src/api/convert/crypto.rs",
         // Data keys and message keys, which their callers asked for.
         "node/server/src/api/convert/data_keys.rs",
+        // A shared secret is sent to its caller.
+        "node/server/src/api/convert/signatures.rs",
         // The static key is taken from the configuration to the key slot.
         "node/server/src/node.rs",
         // What an HSM encrypts and decrypts, and its PIN.

@@ -167,4 +167,22 @@ impl Crypto for GrpcApi {
         .await;
         self.close(ctx, answer).await
     }
+
+    async fn sign(&self, request: Request<v1::SignRequest>) -> Reply<v1::SignResponse> {
+        let (ctx, req) = self.admit(request, Operation::Sign);
+        let answer = async { self.service.sign(ctx.known()?, convert::sign(req)?).await }.await;
+        self.close(ctx, answer.map(convert::sign_done)).await
+    }
+
+    async fn verify(&self, request: Request<v1::VerifyRequest>) -> Reply<v1::VerifyResponse> {
+        let (ctx, req) = self.admit(request, Operation::Verify);
+        let answer = async { self.service.verify(ctx.known()?, convert::verify(req)?).await }.await;
+        self.close(ctx, answer.map(convert::verify_done)).await
+    }
+
+    async fn decapsulate(&self, request: Request<v1::DecapsulateRequest>) -> Reply<v1::DecapsulateResponse> {
+        let (ctx, req) = self.admit(request, Operation::Decapsulate);
+        let answer = async { self.service.decapsulate(ctx.known()?, convert::decapsulate(req)?).await }.await;
+        self.close(ctx, answer.map(convert::decapsulate_done)).await
+    }
 }

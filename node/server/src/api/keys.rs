@@ -66,4 +66,78 @@ impl Keys for GrpcApi {
         .await;
         self.close(ctx, answer).await
     }
+
+    async fn get_public_key(&self, request: Request<v1::GetPublicKeyRequest>) -> Reply<v1::GetPublicKeyResponse> {
+        let (ctx, req) = self.admit(request, Operation::GetPublicKey);
+        let answer = async { self.service.get_public_key(ctx.known()?, convert::get_public_key(req)?).await }.await;
+        self.close(ctx, answer.map(convert::get_public_key_done)).await
+    }
+
+    async fn enable_key_version(
+        &self,
+        request: Request<v1::EnableKeyVersionRequest>,
+    ) -> Reply<v1::EnableKeyVersionResponse> {
+        let (ctx, req) = self.admit(request, Operation::EnableKeyVersion);
+        let answer =
+            async { self.service.enable_key_version(ctx.known()?, convert::enable_key_version(req)?).await }.await;
+        self.close(ctx, answer.map(convert::enable_key_version_done)).await
+    }
+
+    async fn disable_key_version(
+        &self,
+        request: Request<v1::DisableKeyVersionRequest>,
+    ) -> Reply<v1::DisableKeyVersionResponse> {
+        let (ctx, req) = self.admit(request, Operation::DisableKeyVersion);
+        let answer =
+            async { self.service.disable_key_version(ctx.known()?, convert::disable_key_version(req)?).await }.await;
+        self.close(ctx, answer.map(convert::disable_key_version_done)).await
+    }
+
+    async fn destroy_key_version(
+        &self,
+        request: Request<v1::DestroyKeyVersionRequest>,
+    ) -> Reply<v1::DestroyKeyVersionResponse> {
+        let (ctx, req) = self.admit(request, Operation::DestroyKeyVersion);
+        let answer =
+            async { self.service.destroy_key_version(ctx.known()?, convert::destroy_key_version(req)?).await }.await;
+        self.close(ctx, answer.map(convert::destroy_key_version_done)).await
+    }
+
+    async fn restore_key_version(
+        &self,
+        request: Request<v1::RestoreKeyVersionRequest>,
+    ) -> Reply<v1::RestoreKeyVersionResponse> {
+        let (ctx, req) = self.admit(request, Operation::RestoreKeyVersion);
+        let answer =
+            async { self.service.restore_key_version(ctx.known()?, convert::restore_key_version(req)?).await }.await;
+        self.close(ctx, answer.map(convert::restore_key_version_done)).await
+    }
+
+    async fn import_key(&self, request: Request<v1::ImportKeyRequest>) -> Reply<v1::ImportKeyResponse> {
+        let (ctx, req) = self.admit(request, Operation::ImportKey);
+        let answer = async { self.service.import_key(ctx.known()?, convert::import_key(req)?).await }.await;
+        self.close(ctx, answer.map(convert::import_key_done)).await
+    }
+
+    async fn export_key_version(
+        &self,
+        request: Request<v1::ExportKeyVersionRequest>,
+    ) -> Reply<v1::ExportKeyVersionResponse> {
+        let (ctx, req) = self.admit(request, Operation::ExportKeyVersion);
+        let answer =
+            async { self.service.export_key_version(ctx.known()?, convert::export_key_version(req)?).await }.await;
+        self.close(ctx, answer.map(convert::export_key_version_done)).await
+    }
+
+    async fn get_tenant(&self, request: Request<v1::GetTenantRequest>) -> Reply<v1::GetTenantResponse> {
+        let (ctx, req) = self.admit(request, Operation::GetTenant);
+        let answer = async { self.service.get_tenant(ctx.known()?, convert::get_tenant(req)?).await }.await;
+        self.close(ctx, answer.map(convert::get_tenant_done)).await
+    }
+
+    async fn update_tenant(&self, request: Request<v1::UpdateTenantRequest>) -> Reply<v1::UpdateTenantResponse> {
+        let (ctx, req) = self.admit(request, Operation::UpdateTenant);
+        let answer = async { self.service.update_tenant(ctx.known()?, convert::update_tenant(req)?).await }.await;
+        self.close(ctx, answer.map(convert::update_tenant_done)).await
+    }
 }

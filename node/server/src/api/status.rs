@@ -24,8 +24,15 @@ pub(super) fn of(failure: Error) -> Status {
         }
         _ => ErrorDetails::with_error_info(reason, DOMAIN, [] as [(String, String); 0]),
     };
-    if let Error::InvalidRequest(InvalidRequest::BadNameIn(field, bad)) = &failure {
-        details.add_bad_request_violation(*field, bad.to_string());
+    if let Error::InvalidRequest(why) = &failure {
+        match why {
+            InvalidRequest::BadNameIn(field, bad) => details.add_bad_request_violation(*field, bad.to_string()),
+            InvalidRequest::BadField(field, _) | InvalidRequest::FieldTooLong(field, _) => {
+                details.add_bad_request_violation(*field, why.to_string())
+            }
+            InvalidRequest::WrongPurpose(..) => details.add_bad_request_violation("name", why.to_string()),
+            _ => &mut details,
+        };
     }
     Status::with_error_details(code, failure.to_string(), details)
 }
@@ -51,9 +58,10 @@ fn code_of(refused: &InvalidRequest) -> Code {
         // The same request never succeeds, whatever else changes.
         InvalidRequest::TooManyInRequest(_) => Code::InvalidArgument,
         // The same request succeeds once something else has changed.
-        InvalidRequest::Unmet(_) | InvalidRequest::InTheWay(..) | InvalidRequest::NotAsked(_) => {
-            Code::FailedPrecondition
-        }
+        InvalidRequest::Unmet(_)
+        | InvalidRequest::InTheWay(..)
+        | InvalidRequest::NotAsked(_)
+        | InvalidRequest::NeedsUpgrade => Code::FailedPrecondition,
         other => refusal(other.kind()),
     }
 }
@@ -74,6 +82,9 @@ fn refusal(refused: InvalidRequestKind) -> Code {
         | InvalidRequestKind::OwnRequest
         | InvalidRequestKind::SharesUnproven
         | InvalidRequestKind::LastHsm
+        | InvalidRequestKind::DestroyScheduled
+        | InvalidRequestKind::Destroyed
+        | InvalidRequestKind::Protected
         | InvalidRequestKind::ShareNotNeeded
         | InvalidRequestKind::TooFewCustodians => Code::FailedPrecondition,
         InvalidRequestKind::BadVersion
@@ -82,6 +93,7 @@ fn refusal(refused: InvalidRequestKind) -> Code {
         | InvalidRequestKind::BadName
         | InvalidRequestKind::BadRequest
         | InvalidRequestKind::Undecryptable
+        | InvalidRequestKind::BadSignature
         | InvalidRequestKind::Share => Code::InvalidArgument,
     }
 }

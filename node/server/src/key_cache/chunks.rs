@@ -2,6 +2,7 @@
 //! kept in between: so a stream stops when its key is disabled.
 
 use super::{Key, KeyAccess};
+use claviger_core::algorithm::Purpose;
 use claviger_core::ciphertext::{
     CHUNK_BYTES, CiphertextHeader, Context, NotSealed, SEALED_CHUNK_BYTES, StreamHeader, StreamMessageKey,
     StreamOpener, StreamSealer, Suite, Undecryptable,
@@ -118,8 +119,8 @@ fn sealer(
     name: &KeyName,
     context: &Context,
 ) -> Result<(StreamSealer, Arc<Material>), Error> {
-    let key = key_access.key(name)?;
-    let material = key.material(key_access.opened, key_access.view, key.record.encrypting()?.number)?;
+    let key = key_access.key(name, Purpose::Envelope)?;
+    let material = key.use_material(key_access, key.record.encrypting()?.number)?;
     let (salt, prefix) = (entropy::fresh(key_access.entropy), entropy::fresh(key_access.entropy));
     Ok((StreamSealer::begin(&material, context, salt, prefix), material))
 }
@@ -191,11 +192,11 @@ pub fn work<C: ChunkCourse>(
 
 impl KeyAccess<'_> {
     fn stream_material(&self, name: &KeyName, header: &CiphertextHeader) -> Result<Arc<Material>, Error> {
-        let key: Arc<Key> = self.key(name)?;
+        let key: Arc<Key> = self.key(name, Purpose::Envelope)?;
         let known = key.record.version(header.version);
         if header.key != key.record.id || known.is_none_or(|version| version.material != header.material) {
             return Err(InvalidRequest::Undecryptable.into());
         }
-        key.material(self.opened, self.view, key.record.decrypting(header.version)?.number)
+        key.use_material(self, key.record.decrypting(header.version)?.number)
     }
 }

@@ -36,6 +36,8 @@ pub struct Metrics {
     durations: Durations,
     /// Peers that this node has given the root key at their request.
     pub reopened: Counter,
+    pub rotation_overdue: Gauge,
+    pub uses_waiting: Gauge,
     raft: RaftMetrics,
     state: StateMetrics,
 }
@@ -79,9 +81,23 @@ impl Metrics {
         registry.register_with_unit("request_duration", help, Unit::Seconds, durations.clone());
         let help = "Nodes that this node has opened because they asked for the root key, without custodians";
         let reopened = counter(registry, "peers_reopened", help);
+        let help = "Keys whose rotation by schedule was more than a day late when this node last looked";
+        let rotation_overdue = gauge(registry, "keys_rotation_overdue", help);
+        let uses_waiting =
+            gauge(registry, "keys_last_use_waiting", "Key versions whose first use of a day is not stored yet");
         let (raft, state) = (RaftMetrics::register(registry), StateMetrics::register(registry));
         let done = std::array::from_fn(|_| OnceLock::new());
-        Metrics { registry: Mutex::new(all), requests, done, durations, reopened, raft, state }
+        Metrics {
+            registry: Mutex::new(all),
+            requests,
+            done,
+            durations,
+            reopened,
+            rotation_overdue,
+            uses_waiting,
+            raft,
+            state,
+        }
     }
 
     /// Counts `count` answers with the same outcome.

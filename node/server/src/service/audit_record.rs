@@ -35,22 +35,30 @@ impl Entry<'_> {
 }
 
 impl Service {
-    /// The operation as a record names it. The first release does not start on a log with newer numbers, and must be able to until the
+    /// The operation as a record names it. An older release does not start on a log with newer numbers, and must be able to until the
     /// feature level has risen.
     fn recorded(&self, operation: Operation) -> Operation {
         let older = match operation {
             Operation::GenerateDataKey | Operation::GenerateRandomBytes => Operation::Encrypt,
             Operation::GenerateMessageKey => Operation::EncryptStream,
             Operation::OpenMessageKey => Operation::DecryptStream,
+            Operation::Sign => Operation::Encrypt,
+            Operation::Verify | Operation::Decapsulate => Operation::Decrypt,
+            Operation::GetPublicKey | Operation::GetTenant => Operation::GetKey,
+            other if other.feature_level() > FeatureLevel::FIRST => Operation::UpdateKey,
             operation => return operation,
         };
-        if FeatureLevel::of(&self.ledger.view()) == FeatureLevel::FIRST { older } else { operation }
+        if self.ledger.view().feature_level() < operation.feature_level() { older } else { operation }
     }
 
     /// An audit record, not written yet. While the node is sealed there is no key for the HMAC, so the record names no key.
     pub(crate) fn audit_record(&self, entry: &Entry<'_>) -> AuditRecord {
         let opened = self.seal.opened().ok();
-        let tag = |name: &KeyName| opened.as_ref().map(|opened| opened.tags.of(&opened.keyring, name));
+        let tag = |name: &KeyName| {
+            opened
+                .as_ref()
+                .map(|opened| opened.key_cache.audit_tag(name).unwrap_or_else(|| opened.tags.of(&opened.keyring, name)))
+        };
         let tag_text = |text: &String| opened.as_ref().map(|opened| opened.tags.of_text(&opened.keyring, text));
         AuditRecord {
             number: 0,

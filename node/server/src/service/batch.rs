@@ -86,10 +86,12 @@ impl Service {
         U: KeyUse,
     {
         ctx.holds(req.begun());
+        let mut work = move |access: &CallerAccess<'_>| each(access, &req.items);
         for _ in 0..ATTEMPTS_MAX {
-            let (_admitted, reading) = self.long_call(ctx, req.read).await?;
+            let (_admitted, mut reading) = self.long_call(ctx, req.read).await?;
             let _leave = self.permit::<A>(ctx.caller()?, Cluster, &reading)?;
-            let answers = each(&CallerAccess::new(self, ctx.caller()?, &reading), &req.items);
+            let answers;
+            ((answers, work), reading) = self.compute(ctx, reading, req.read, work).await?;
             if self.within(reading.age_limit()) {
                 ctx.rests_on(&reading);
                 ctx.items_came_to(answers.iter().map(OutcomeWord::of));

@@ -20,6 +20,16 @@ impl<'a> CallerAccess<'a> {
         CallerAccess { standing, key_access: service.key_access(reading) }
     }
 
+    pub(super) fn on_worker(self) -> Self {
+        CallerAccess { key_access: self.key_access.map(KeyAccess::on_worker), ..self }
+    }
+
+    /// Runs `work`. None if it met a slow operation, and must be repeated on a worker.
+    pub(super) fn if_fast<T>(self, work: impl FnOnce(&Self) -> T) -> Option<T> {
+        let done = work(&self);
+        (!self.key_access.is_ok_and(|keys| keys.wants_worker())).then_some(done)
+    }
+
     /// Authorises `A`.
     pub(super) fn permit<A: Action>(&self, on: A::On) -> Result<Permit<A>, Error> {
         self.standing.as_ref().map_err(Clone::clone)?.authorise(on)

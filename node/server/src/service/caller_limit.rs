@@ -57,7 +57,7 @@ impl CallerLimit {
         CallerLimit::new(Semaphore::MAX_PERMITS, SEARCHES_OF_CALLER_MAX)
     }
 
-    fn new(all: usize, of_caller_max: usize) -> Self {
+    pub(super) fn new(all: usize, of_caller_max: usize) -> Self {
         CallerLimit { all: Arc::new(Semaphore::new(all)), of_caller_max, of_caller: OfCallers::default() }
     }
 

@@ -6,6 +6,7 @@ use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, Decision, IdempotencyKey, Replayed, Requested, TxnContext, TxnMetadata, Verdict};
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::key::KeyRecord;
 use claviger_core::policy::{Action, Cluster, Operation, Permit};
 use claviger_core::record::Version;
@@ -85,9 +86,13 @@ impl Service {
                 ctx.was_done_before(done.1);
                 return Ok(done);
             }
-            let verdict = self.decided(ctx, &reading, permit, &request, &decide)?;
+            let verdict = self.decided(ctx, &reading, permit, &request, &decide);
             drop(reading);
-            let decision = match verdict {
+            if matches!(verdict, Err(Error::InvalidRequest(InvalidRequest::NeedsUpgrade))) {
+                self.await_level(FeatureLevel::SUPPORTED).await?;
+                continue;
+            }
+            let decision = match verdict? {
                 Verdict::Go(decision) => decision,
                 Verdict::NeedsApproval(txn, why) => match self.settle(txn).await? {
                     Settled::Accepted(_) => return Err(why.into()),
@@ -176,7 +181,15 @@ impl Service {
 
     /// Makes a change for the node itself, once. False if there was a conflict; the node's periodic tasks try again.
     pub(crate) async fn bookkeeping(&self, txn: Txn) -> Result<bool, Error> {
-        Ok(matches!(self.settle(txn).await?, Settled::Accepted(_)))
+        Ok(self.commit(txn).await?.is_some())
+    }
+
+    /// As [`Service::bookkeeping`], with the revision of the change.
+    pub(crate) async fn commit(&self, txn: Txn) -> Result<Option<Version>, Error> {
+        Ok(match self.settle(txn).await? {
+            Settled::Accepted(version) => Some(version),
+            Settled::Again => None,
+        })
     }
 }
 

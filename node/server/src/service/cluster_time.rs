@@ -2,7 +2,7 @@
 //! and the expiry of tickets and approvals, depend on it.
 
 use super::Service;
-use claviger_core::decide::AHEAD_MS_MAX;
+use claviger_core::decide::{AHEAD_MS_MAX, VoterClocks};
 use claviger_core::time::UnixMs;
 use claviger_core::txn::Outcome;
 use claviger_ledger::LedgerView;
@@ -56,20 +56,19 @@ impl Service {
         asked.is_none_or(|at| self.age(at) > ASK_AGAIN)
     }
 
-    /// The latest time that the clocks of most voters have reached. A voter that does not answer counts as 0. None if most do not answer.
+    /// The latest time that the clocks of most voters have reached; 0 if their release reports no clock. None if most do not answer.
     async fn time_of_most(&self) -> Option<UnixMs> {
-        let members = self.ledger.status().members;
-        let voters = members.into_iter().filter(|(_, votes)| *votes).map(|(node, _)| self.node_status(node));
-        let said: Vec<_> = join_all(voters).await.into_iter().map(|node| node.said).collect();
-        let answered = said.iter().flatten().count();
-        let clocks = said.iter().map(|said| said.as_ref().map_or(0, |said| said.clock_ms));
-        (answered * 2 > said.len()).then(|| reached_by_most(clocks.collect()))
+        self.voter_clocks().await.map(|clocks| clocks.earliest)
     }
-}
 
-fn reached_by_most(mut clocks: Vec<u64>) -> UnixMs {
-    clocks.sort_unstable_by(|one, other| other.cmp(one));
-    UnixMs(clocks.get(clocks.len() / 2).copied().unwrap_or(0))
+    /// Asks every voter now. None if most do not answer.
+    pub(crate) async fn voter_clocks(&self) -> Option<VoterClocks> {
+        let members = self.ledger.status().members;
+        let voters =
+            join_all(members.into_iter().filter(|(_, votes)| *votes).map(|(node, _)| self.node_status(node))).await;
+        let clocks = voters.iter().filter_map(|node| Some(UnixMs(node.said.as_ref()?.clock_ms)));
+        VoterClocks::of(clocks.collect(), voters.len())
+    }
 }
 
 #[cfg(test)]
@@ -140,12 +139,5 @@ mod tests {
             let dated = denied_at(&cluster, KeyHash([1; 32])).await;
             assert!(dated.since_ms(right.now()) <= AHEAD_MS_MAX, "{dated} at {}", right.now());
         });
-    }
-
-    #[test]
-    fn most_clocks_must_have_come_so_far() {
-        let of = |clocks: &[u64]| reached_by_most(clocks.to_vec()).0;
-        assert_eq!([of(&[7]), of(&[9, 7]), of(&[1, 9, 7]), of(&[9, 0, 0]), of(&[5, 4, 3, 2, 1])], [7, 7, 7, 0, 3]);
-        assert_eq!(of(&[]), 0);
     }
 }

@@ -2,6 +2,7 @@
 
 use super::caller_access::CallerAccess;
 use super::items::Keys;
+use super::workers::Worker;
 use super::{ReadOptions, Reading, RequestContext, Service};
 use crate::key_cache::{self, Decrypted, Encrypted, KeyAccess, ReEncrypted};
 use claviger_core::ciphertext::Context;
@@ -26,8 +27,9 @@ pub struct EncryptRequest {
 
 pub struct DecryptRequest {
     pub name: KeyName,
-    /// In format 1.
     pub ciphertext: Vec<u8>,
+    /// The version of an RSA key; 0 for its primary one, and for other keys.
+    pub version: u32,
     /// The context that it was encrypted with.
     pub context: Context,
     /// How fresh the key's state must be. Ignored in a batch, which has one reading for all items.
@@ -37,8 +39,9 @@ pub struct DecryptRequest {
 pub struct ReEncryptRequest {
     /// The key that the ciphertext was made with.
     pub name: KeyName,
-    /// In format 1.
     pub ciphertext: Vec<u8>,
+    /// The version of an RSA key; 0 for its primary one, and for other keys.
+    pub version: u32,
     /// The context that it was encrypted with.
     pub context: Context,
     /// The key for the new ciphertext, if it is another one.
@@ -50,8 +53,8 @@ pub struct ReEncryptRequest {
 }
 
 /// A use of keys that needs no transaction: rights and the keys' state are checked with one reading.
-pub(crate) trait KeyUse: Send + Sync {
-    type Done: Send;
+pub(crate) trait KeyUse: Send + Sync + 'static {
+    type Done: Send + 'static;
     /// The operation that it is authorised and recorded as.
     const OPERATION: Operation;
     fn keys(&self) -> Keys;
@@ -102,7 +105,7 @@ impl KeyUse for DecryptRequest {
     }
     fn attempt(&self, access: &CallerAccess<'_>) -> Result<Decrypted, Error> {
         let permit = access.permit::<Decrypt>(self.name.clone())?;
-        key_cache::decrypt(access.key_access()?, permit, &self.ciphertext, &self.context)
+        key_cache::decrypt(access.key_access()?, permit, (&self.ciphertext, self.version), &self.context)
     }
 }
 
@@ -131,7 +134,7 @@ impl KeyUse for ReEncryptRequest {
         let from = access.permit::<ReEncrypt>(self.name.clone())?;
         let to = access.permit::<Encrypt>(self.to().clone())?;
         let contexts = (&self.context, self.new_context.as_ref().unwrap_or(&self.context));
-        key_cache::re_encrypt(access.key_access()?, from, to, &self.ciphertext, contexts)
+        key_cache::re_encrypt(access.key_access()?, from, to, (&self.ciphertext, self.version), contexts)
     }
 }
 
@@ -139,38 +142,65 @@ impl Service {
     /// Also returns the revision that the answer rests on.
     pub async fn encrypt(&self, ctx: &RequestContext, req: EncryptRequest) -> Result<(Encrypted, u64), Error> {
         ctx.is_about(req.keys());
-        self.use_keys(ctx, &req, req.read).await
+        self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
     }
 
     /// Also returns the revision that the answer rests on.
     pub async fn decrypt(&self, ctx: &RequestContext, req: DecryptRequest) -> Result<(Decrypted, u64), Error> {
         ctx.is_about(req.keys());
-        self.use_keys(ctx, &req, req.read).await
+        self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
     }
 
     /// Decrypts a ciphertext and encrypts it with the primary version of the same key or of another one. Needs the rights
     /// to decrypt with the first and to encrypt with the second.
     pub async fn re_encrypt(&self, ctx: &RequestContext, req: ReEncryptRequest) -> Result<(ReEncrypted, u64), Error> {
         ctx.is_about(req.keys());
-        self.use_keys(ctx, &req, req.read).await
+        self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
     }
 
-    /// Reads, authorises and computes; repeats that if the reading became too old meanwhile. The keys must already be noted in `ctx`.
-    pub(super) async fn use_keys<U: KeyUse>(
+    /// Reads, and lets `work` authorise and compute; repeats that if the reading became too old meanwhile. The keys must already be
+    /// noted in `ctx`.
+    pub(super) async fn use_keys<T: Send + 'static>(
         &self,
         ctx: &RequestContext,
-        req: &U,
         read: ReadOptions,
-    ) -> Result<(U::Done, u64), Error> {
+        mut work: impl Fn(&CallerAccess<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<(T, u64), Error> {
         for _ in 0..ATTEMPTS_MAX {
-            let reading = ctx.reading(read).await?;
-            let done = req.attempt(&CallerAccess::new(self, ctx.caller()?, &reading))?;
+            let (done, reading);
+            ((done, work), reading) = self.compute(ctx, ctx.reading(read).await?, read, work).await?;
+            let done = done?;
             if self.within(reading.age_limit()) {
                 ctx.rests_on(&reading);
                 return Ok((done, reading.sequence()));
             }
         }
         Err(UnavailableReason::Overloaded.into())
+    }
+
+    /// Runs `work` in place, or on a worker if it turns out to be slow. Gives it back, with the reading that it has used.
+    pub(super) async fn compute<T, W>(
+        &self,
+        ctx: &RequestContext,
+        reading: Reading,
+        read: ReadOptions,
+        work: W,
+    ) -> Result<((T, W), Reading), Error>
+    where
+        T: Send + 'static,
+        W: Fn(&CallerAccess<'_>) -> T + Send + 'static,
+    {
+        if let Some(done) = CallerAccess::new(self, ctx.caller()?, &reading).if_fast(&work) {
+            return Ok(((done, work), reading));
+        }
+        let limit = reading.age_limit();
+        drop(reading);
+        // Boxed, so that the futures of fast calls stay small.
+        Box::pin(async move {
+            let worker = Worker::reserve(&ctx.service, ctx.caller()?, (limit, read), ctx.time_left()).await?;
+            Ok(worker.run(move |_, access| (work(access), work)).await)
+        })
+        .await
     }
 
     /// Access to the keys with this reading; `Sealed` if the node is sealed.

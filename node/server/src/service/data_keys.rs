@@ -100,7 +100,7 @@ impl Service {
     /// Also returns the revision that the answer rests on.
     pub async fn generate_data_key(&self, ctx: &RequestContext, req: DataKeyRequest) -> Result<(DataKey, u64), Error> {
         ctx.is_about(req.keys());
-        self.use_keys(ctx, &req, req.read).await
+        self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
     }
 
     /// For a new stream or an existing one. Also returns the revision that the answer rests on.
@@ -110,7 +110,7 @@ impl Service {
         req: MessageKeyRequest,
     ) -> Result<(StreamMessageKey, u64), Error> {
         ctx.is_about(req.keys());
-        self.use_keys(ctx, &req, req.read).await
+        self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
     }
 
     /// At most [`RANDOM_BYTES_MAX`] bytes.

@@ -2,12 +2,18 @@
 
 use super::change::RequestStamp;
 use super::{ReadOptions, RequestContext, Service};
-use claviger_core::decide::{self, CreateKeyRequest, UpdateKeyRequest};
+use claviger_core::decide::{
+    self, CreateKeyRequest, Decision, KeyOptions, NEEDS_RSA_KEY, TxnContext, TxnMetadata, UpdateKeyRequest,
+};
+use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InvalidRequest};
-use claviger_core::key::{Algorithm, KeyRecord, Labels, VERSIONS_MANY, VERSIONS_MAX};
+use claviger_core::key::{Algorithm, DAY_MS, KeyRecord, Labels, LastUse, VERSIONS_MANY, VERSIONS_MAX};
 use claviger_core::name::{KeyName, Segment};
 use claviger_core::policy::action::{CreateKey, DisableKey, EnableKey, GetKey, ListKeys, RotateKey, UpdateKey};
+use claviger_core::policy::{Action, Permit};
 use claviger_core::record::Version;
+
+const PERIOD_MS_MAX: u64 = 36_500 * DAY_MS;
 
 /// A key, and the version at which it was written.
 pub type KeyAt = (KeyRecord, Version);
@@ -16,17 +22,13 @@ pub struct CreateRequest {
     pub name: KeyName,
     pub algorithm: Algorithm,
     pub labels: Labels,
+    pub options: KeyOptions,
     pub request: RequestStamp,
 }
 
 pub struct UpdateRequest {
     pub name: KeyName,
-    /// Replaces all labels, if given.
-    pub labels: Option<Labels>,
-    /// The lowest key version that may decrypt, if given.
-    pub min_decrypt: Option<u32>,
-    /// Refuses the change unless the key's record is at this version, if given.
-    pub expected: Option<Version>,
+    pub change: UpdateKeyRequest,
     pub request: RequestStamp,
 }
 
@@ -56,8 +58,9 @@ pub struct KeyPage {
 impl Service {
     pub async fn create_key(&self, ctx: &RequestContext, req: CreateRequest) -> Result<KeyAt, Error> {
         ctx.about(&req.name);
-        self.change::<CreateKey, _>(ctx, req.name, req.request, |txn_ctx, permit, stamp, drbg| {
-            let req = CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone() };
+        self.check_periods(req.options.rotation_period_ms, req.options.destroy_wait_ms)?;
+        self.generating::<CreateKey>(ctx, req.name, Some(req.algorithm), req.request, |txn_ctx, permit, stamp, drbg| {
+            let req = CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone(), options: req.options };
             decide::create_key(txn_ctx, permit, req, stamp, drbg)
         })
         .await
@@ -65,9 +68,9 @@ impl Service {
 
     pub async fn update_key(&self, ctx: &RequestContext, req: UpdateRequest) -> Result<KeyAt, Error> {
         ctx.about(&req.name);
+        self.check_periods(req.change.rotation_period_ms, None)?;
         self.change::<UpdateKey, _>(ctx, req.name, req.request, |txn_ctx, permit, stamp, drbg| {
-            let (labels, min_decrypt, expected) = (req.labels.clone(), req.min_decrypt, req.expected);
-            decide::update_key(txn_ctx, permit, UpdateKeyRequest { labels, min_decrypt, expected }, stamp, drbg)
+            decide::update_key(txn_ctx, permit, req.change.clone(), stamp, drbg)
         })
         .await
     }
@@ -86,19 +89,57 @@ impl Service {
     /// Adds a version, which encrypts from now on.
     pub async fn rotate_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyAt, Error> {
         ctx.about(&req.name);
-        let rotated = self.change::<RotateKey, _>(ctx, req.name, req.request, |txn_ctx, permit, stamp, drbg| {
-            let decision = decide::rotate_key(txn_ctx, permit, stamp, drbg)?;
-            Ok(decision)
-        });
-        let (key, version) = rotated.await?;
-        if key.versions.len() >= VERSIONS_MANY {
+        let (key, version) = self.generating::<RotateKey>(ctx, req.name, None, req.request, decide::rotate_key).await?;
+        let versions = key.versions.iter().filter(|version| !version.state.is_destroyed()).count();
+        if versions >= VERSIONS_MANY {
             tracing::warn!(
                 key = %key.id,
-                versions = key.versions.len(),
-                "a key has almost all versions that it may have, {VERSIONS_MAX}: make another one, and re-encrypt with it"
+                versions,
+                "a key has almost all versions that it may have, {VERSIONS_MAX}: destroy old ones"
             );
         }
         Ok((key, version))
+    }
+
+    /// Makes a change that generates a version. An RSA key is generated only once the change has passed all other checks.
+    /// `algorithm`: that of a new key.
+    async fn generating<A: Action<On = KeyName>>(
+        &self,
+        ctx: &RequestContext,
+        name: KeyName,
+        algorithm: Option<Algorithm>,
+        request: RequestStamp,
+        decide: impl Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<KeyRecord>, Error>,
+    ) -> Result<KeyAt, Error> {
+        match self.change(ctx, name.clone(), request.clone(), &decide).await {
+            Err(why) if why == NEEDS_RSA_KEY => {}
+            done => return done,
+        }
+        let existing =
+            decide::read_key(&self.seal.opened()?.txn_ctx(&self.ledger.view(), self.env.clock.now()), &name)?;
+        let algorithm = algorithm.or(existing.map(|(key, _)| key.algorithm)).ok_or(InvalidRequest::NotFound)?;
+        let key = self.workers.generate_rsa(algorithm, ctx.time_left()).await?;
+        self.change(ctx, name, request, |txn_ctx, permit, stamp, drbg| {
+            decide(&TxnContext { rsa_key: Some(&key), ..*txn_ctx }, permit, stamp, drbg)
+        })
+        .await
+    }
+
+    /// A rotation period may also be 0.
+    pub(super) fn check_periods(
+        &self,
+        rotation_ms: Option<u64>,
+        destroy_wait_ms: Option<u64>,
+    ) -> Result<(), InvalidRequest> {
+        let allowed = self.config.period_min.as_millis() as u64..=PERIOD_MS_MAX;
+        for (field, ms) in
+            [("rotation_period", rotation_ms.filter(|ms| *ms > 0)), ("destroy_scheduled_duration", destroy_wait_ms)]
+        {
+            if ms.is_some_and(|ms| !allowed.contains(&ms)) {
+                return Err(InvalidRequest::BadField(field, "must be between 24 hours and 100 years"));
+            }
+        }
+        Ok(())
     }
 
     /// Also returns the revision that the answer reflects.
@@ -106,13 +147,14 @@ impl Service {
         &self,
         ctx: &RequestContext,
         (name, read): (KeyName, ReadOptions),
-    ) -> Result<(KeyAt, u64), Error> {
+    ) -> Result<(KeyAt, u64, LastUse), Error> {
         ctx.about(&name);
         let reading = ctx.reading(read).await?;
         let permit = self.permit::<GetKey>(ctx.caller()?, name, &reading)?;
         ctx.rests_on(&reading);
-        let key = decide::read_key(&reading.opened()?.txn_ctx(&reading.view, self.env.clock.now()), permit.key())?;
-        Ok((key.ok_or(InvalidRequest::NotFound)?, reading.sequence()))
+        let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.env.clock.now());
+        let key = decide::read_key(&txn_ctx, permit.key())?;
+        Ok((key.ok_or(InvalidRequest::NotFound)?, reading.sequence(), decide::read_last_use(&txn_ctx, permit.key())?))
     }
 
     pub async fn list_keys(&self, ctx: &RequestContext, req: ListRequest) -> Result<KeyPage, Error> {

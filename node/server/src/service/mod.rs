@@ -15,12 +15,17 @@ mod crypto;
 mod data_keys;
 mod idle;
 mod items;
+mod key_transfer;
+mod key_versions;
 mod keys;
 mod node_status;
 mod pipeline;
 mod request_context;
 mod roles;
+mod signatures;
 mod snapshot;
+mod tenants;
+mod workers;
 
 pub(crate) use caller_limit::{Admitted, CallerLimit, OfCallers};
 
@@ -33,6 +38,8 @@ pub use chunks::{
 };
 pub use crypto::{DecryptRequest, EncryptRequest, ReEncryptRequest};
 pub use data_keys::{DATA_KEY_BYTES_MIN, DataKey, DataKeyRequest, MessageKeyRequest, RANDOM_BYTES_MAX};
+pub use key_transfer::{ExportRequest, ImportRequest};
+pub use key_versions::VersionRequest;
 pub use keys::{CreateRequest, KeyAt, KeyPage, KeyRequest, ListRequest, UpdateRequest};
 pub use node_status::NodeView;
 #[cfg(test)]
@@ -43,7 +50,10 @@ pub use pipeline::{
 };
 pub use request_context::{Audited, RequestContext};
 pub use roles::{DeleteRoleRequest, RoleAt, RolePage, SetRoleRequest};
+pub use signatures::{DecapsulateRequest, KeyVersionRef, SignRequest};
 pub use snapshot::SnapshotFile;
+pub use tenants::TenantAt;
+pub(crate) use workers::Workers;
 
 use crate::audit::AuditLog;
 use crate::authorizer::Authorizer;
@@ -51,9 +61,10 @@ use crate::metrics::Metrics;
 use crate::node::{Env, NodeConfig};
 use crate::seal::{Opened, Seal};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::mutation;
 use claviger_core::policy::{Action, Caller, Cluster, Operation, Permit, Rule, SealView};
-use claviger_env::watch;
+use claviger_env::{runtime, watch};
 use claviger_ledger::{Ledger, LedgerView, Revision, Unavailable};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -62,6 +73,7 @@ use std::time::Duration;
 /// An answer is discarded if its read index round began longer ago than this, and a new round is made. So after a key is disabled, a
 /// request that came before is answered with it for at most two seconds.
 const FRESH_FOR: Duration = Duration::from_secs(2);
+const LEVEL_WAIT: Duration = Duration::from_secs(1);
 /// The largest `allow_stale_ms` that a caller can ask for; larger values are lowered to it.
 pub const STALE_MS_MAX: u32 = 2_000;
 
@@ -92,6 +104,9 @@ pub struct Service {
     pub(crate) metrics: Metrics,
     /// Cloned by each snapshot export that is under way; its reference count limits them.
     pub(crate) saving: Arc<()>,
+    pub(crate) workers: Workers,
+    /// Notified by a call that needs a higher feature level.
+    pub(crate) level_wanted: Arc<tokio::sync::Notify>,
     /// Open chunk streams.
     pub(crate) streams: CallerLimit,
     /// Lists and batches that are under way.
@@ -155,6 +170,16 @@ impl Service {
     pub(crate) async fn reading(&self, read: ReadOptions) -> Result<Reading, Error> {
         let whole = self.config.request_wait;
         self.freshness(read, Patience { leader: whole, whole }).await.map(|limit| self.read_now(limit))
+    }
+
+    /// Refuses unless the cluster has this feature level. A cluster that was just initialized or upgraded gets a moment to reach it.
+    pub(crate) async fn await_level(&self, level: FeatureLevel) -> Result<(), Error> {
+        let has = || self.ledger.view().feature_level() >= level;
+        if !has() {
+            self.level_wanted.notify_one();
+            drop(runtime::timeout(LEVEL_WAIT, self.ledger.subscribe().until(|_| has().then_some(()))).await);
+        }
+        if has() { Ok(()) } else { Err(InvalidRequest::NeedsUpgrade.into()) }
     }
 
     /// The default, for callers that send no deadline.

@@ -17,12 +17,14 @@ use super::crypto::{ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyUse, ReEncr
 use super::idle::{Touched, Watched};
 use super::items::Keys;
 use super::request_context::{Audited, Made};
+use super::workers::Worker;
 use super::{AgeLimit, ReadOptions, Reading, RequestContext, Service, answered_as};
 use crate::key_cache::{Decrypted, Encrypted, ReEncrypted};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::policy::action::Pipeline as MayPipeline;
 use claviger_core::policy::{Caller, Cluster, Operation, SealView};
 use claviger_env::disk::BoxFuture;
+use claviger_env::runtime;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, Stream, StreamExt};
 use std::collections::VecDeque;
@@ -189,19 +191,48 @@ impl Service {
     async fn answer_some(self: Arc<Self>, caller: Caller, mut group: Group) -> Answered {
         let together = group.together();
         let (mut made, mut asks) = (Vec::with_capacity(together), Vec::with_capacity(together));
-        {
-            let reading = group.limit.clone().map(|limit| self.read_now(limit));
-            let judged = reading.as_ref().map(|reading| (reading, CallerAccess::new(&self, &caller, reading)));
-            for Item { id, req, ctx, bytes, times } in group.items.drain(..together) {
-                let answer = judged.as_ref().map_err(|why| (*why).clone());
-                let answer = answer.and_then(|(reading, access)| answer_item(&ctx, &req, reading, access));
-                made.push(Made { ctx, answer });
-                asks.push((id, req, bytes, times + 1));
-            }
+        let items = group.items.drain(..together).collect();
+        let (answers, items) = self.compute_items(&caller, (group.limit.clone(), group.read), items).await;
+        for (Item { id, req, ctx, bytes, times }, answer) in items.into_iter().zip(answers) {
+            made.push(Made { ctx, answer });
+            asks.push((id, req, bytes, times + 1));
         }
         RequestContext::close_together(&self, &mut made).await;
         let through = |((id, req, bytes, times), made)| Through { id, req, bytes, times, made };
         (asks.into_iter().zip(made).map(through).collect(), group)
+    }
+
+    /// Computes in place, or on a worker if an item is slow.
+    async fn compute_items(
+        self: &Arc<Self>,
+        caller: &Caller,
+        (limit, read): (Result<AgeLimit, Error>, ReadOptions),
+        items: Vec<Item>,
+    ) -> (Vec<Result<(PipelineDone, u64), Error>>, Vec<Item>) {
+        let each = |items: &[Item], reading: &Reading, access: &CallerAccess<'_>| -> Vec<_> {
+            items.iter().map(|item| answer_item(&item.ctx, &item.req, reading, access)).collect()
+        };
+        let refused = |why: Error, items: Vec<Item>| (items.iter().map(|_| Err(why.clone())).collect(), items);
+        let limit = match limit {
+            Ok(limit) => limit,
+            Err(why) => return refused(why, items),
+        };
+        let reading = self.read_now(limit);
+        if let Some(answers) =
+            CallerAccess::new(self, caller, &reading).if_fast(|access| each(&items, &reading, access))
+        {
+            return (answers, items);
+        }
+        drop(reading);
+        // A task of its own: a stream that its caller does not read is not polled, and must hold neither a worker nor the keys.
+        let (service, caller) = (self.clone(), caller.clone());
+        let slow = runtime::spawn(async move {
+            match Worker::reserve(&service, &caller, (limit, read), service.config.request_wait).await {
+                Ok(worker) => worker.run(move |reading, access| (each(&items, reading, access), items)).await.0,
+                Err(why) => refused(why, items),
+            }
+        });
+        slow.await.unwrap_or_default()
     }
 
     fn arrival(&self) -> Arrival {

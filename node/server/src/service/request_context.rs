@@ -7,6 +7,7 @@ use crate::audit::{AuditLogFailed, Closed};
 use crate::authorizer;
 use claviger_core::audit::{AuditRecord, OutcomeWord};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Digest, KeyName, TxnId};
 use claviger_core::policy::{Caller, DeniedRecord, Operation, Unauthenticated};
 use claviger_core::record::View as _;
@@ -26,7 +27,7 @@ const EARLIER: Duration = Duration::from_millis(300);
 
 /// A request without an answer yet. If it is dropped (the caller left, or its deadline passed), it is recorded with the outcome `Deadline`.
 pub struct RequestContext {
-    service: Arc<Service>,
+    pub(super) service: Arc<Service>,
     operation: Operation,
     caller: Result<Caller, Unauthenticated>,
     notes: Mutex<Notes>,
@@ -181,6 +182,12 @@ impl RequestContext {
         self
     }
 
+    /// For the node's own work: it gets an audit record only if it is closed, and none if it is dropped.
+    pub(crate) fn optional(mut self) -> Self {
+        self.closed = true;
+        self
+    }
+
     /// How long one step of the request may wait.
     pub(super) fn time_left(&self) -> Duration {
         let most = self.service.config.request_wait;
@@ -197,7 +204,11 @@ impl RequestContext {
     pub(super) async fn freshness(&self, read: ReadOptions) -> Result<AgeLimit, Error> {
         self.service.answered(self.operation)?;
         let patience = Patience { whole: self.time_left(), ..self.service.patience() };
-        self.service.freshness(read, patience).await
+        let limit = self.service.freshness(read, patience).await?;
+        if self.operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE {
+            Box::pin(self.service.await_level(self.operation.feature_level())).await?;
+        }
+        Ok(limit)
     }
 
     /// Refuses callers that are not authenticated, and every request if the audit log cannot be written; sealing is never refused for that.

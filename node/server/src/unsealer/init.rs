@@ -123,7 +123,7 @@ impl Unsealer {
             return Err(InvalidRequest::BadRequest("a threshold from 2 to the number of custodians").into());
         }
         if let Some(policy) = &req.approvals {
-            policy.suits(req.threshold, count)?;
+            policy.suits_new_cluster(req.threshold, count)?;
         }
         check_custodians(&req.custodians)
     }

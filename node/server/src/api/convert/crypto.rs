@@ -44,7 +44,13 @@ pub(in crate::api) fn decrypt(req: v1::DecryptRequest) -> Parsed<DecryptRequest>
 
 fn decrypt_item(req: v1::DecryptRequest, names: &mut Names) -> Parsed<DecryptRequest> {
     let (name, context) = (names.read(&req.name)?, context(&req.context)?);
-    Ok(DecryptRequest { name, ciphertext: ciphertext(req.ciphertext.into())?, context, read: read(req.read) })
+    Ok(DecryptRequest {
+        name,
+        version: req.version,
+        ciphertext: ciphertext(req.ciphertext.into())?,
+        context,
+        read: read(req.read),
+    })
 }
 
 fn ciphertext(bytes: Vec<u8>) -> Parsed<Vec<u8>> {
@@ -67,6 +73,7 @@ fn re_encrypt_item(req: v1::ReEncryptRequest, names: &mut Names) -> Parsed<ReEnc
         name: names.read(&req.name)?,
         ciphertext: ciphertext(req.ciphertext.into())?,
         context: context(&req.context)?,
+        version: req.source_version,
         destination: destination(&req.destination)?,
         new_context: req.new_context.map(|new| context(&new.pairs)).transpose()?,
         read: read(req.read),

@@ -1,18 +1,25 @@
 //! Requests and answers about keys.
 
-use super::{Parsed, array, key_name, labels, named, read, rows, stamp, timestamp, wanted};
+use super::{
+    Parsed, array, bad_field, duration, key_name, labels, milliseconds, named, read, rows, stamp, timestamp, wanted,
+};
 use crate::service::{CreateRequest, KeyAt, KeyPage, KeyRequest, ListRequest, ReadOptions, UpdateRequest};
-use claviger_core::key::{Algorithm, KeyState, KeyVersion};
+use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
+use claviger_core::key::{Algorithm, KeyState, KeyVersion, LastUse, VersionState};
+use claviger_core::material::Origin;
 use claviger_core::name::KeyName;
 use claviger_proto::v1;
 
 pub(in crate::api) fn create_key(mut req: v1::CreateKeyRequest) -> Parsed<CreateRequest> {
     let request = stamp(&mut req, |req| &mut req.request_id)?;
-    let algorithm = match req.algorithm() {
-        v1::Algorithm::Unspecified if req.algorithm != 0 => return Err(wanted("a known algorithm")),
-        v1::Algorithm::Unspecified | v1::Algorithm::Aes256Gcm => Algorithm::Aes256Gcm,
+    let algorithm = if req.algorithm == 0 { Algorithm::Aes256Gcm } else { algorithm(req.algorithm)? };
+    let options = KeyOptions {
+        rotation_period_ms: milliseconds("rotation_period", req.rotation_period)?,
+        destroy_wait_ms: milliseconds("destroy_scheduled_duration", req.destroy_scheduled_duration)?,
+        protected: req.deletion_protected,
+        exportable: req.exportable,
     };
-    Ok(CreateRequest { name: key_name(&req.name)?, algorithm, labels: labels(req.labels)?, request })
+    Ok(CreateRequest { name: key_name(&req.name)?, algorithm, labels: labels(req.labels)?, options, request })
 }
 
 pub(in crate::api) fn create_key_done(key: KeyAt) -> v1::CreateKeyResponse {
@@ -23,8 +30,12 @@ pub(in crate::api) fn get_key(req: v1::GetKeyRequest) -> Parsed<(KeyName, ReadOp
     Ok((key_name(&req.name)?, read(req.read)))
 }
 
-pub(in crate::api) fn get_key_done((key, revision): (KeyAt, u64)) -> v1::GetKeyResponse {
-    v1::GetKeyResponse { key: Some(key_out(key)), revision }
+pub(in crate::api) fn get_key_done((key, revision, last_use): (KeyAt, u64, LastUse)) -> v1::GetKeyResponse {
+    let mut key = key_out(key);
+    for version in &mut key.versions {
+        version.last_use_time = last_use.of(version.number).map(timestamp);
+    }
+    v1::GetKeyResponse { key: Some(key), revision }
 }
 
 pub(in crate::api) fn list_keys(req: v1::ListKeysRequest) -> Parsed<ListRequest> {
@@ -48,9 +59,13 @@ pub(in crate::api) fn update_key(mut req: v1::UpdateKeyRequest) -> Parsed<Update
     let request = stamp(&mut req, |req| &mut req.request_id)?;
     Ok(UpdateRequest {
         name: key_name(&req.name)?,
-        labels: req.labels.map(|l| labels(l.labels)).transpose()?,
-        min_decrypt: req.min_decrypt_version,
-        expected: (req.expected_revision > 0).then_some(req.expected_revision),
+        change: UpdateKeyRequest {
+            labels: req.labels.map(|l| labels(l.labels)).transpose()?,
+            min_decrypt: req.min_decrypt_version,
+            expected: (req.expected_revision > 0).then_some(req.expected_revision),
+            rotation_period_ms: milliseconds("rotation_period", req.rotation_period)?,
+            protected: req.deletion_protected,
+        },
         request,
     })
 }
@@ -83,26 +98,48 @@ pub(in crate::api) fn rotate_key_done(key: KeyAt) -> v1::RotateKeyResponse {
     v1::RotateKeyResponse { revision: key.1, key: Some(key_out(key)) }
 }
 
-fn key_out((key, revision): KeyAt) -> v1::Key {
-    let algorithm = match key.algorithm {
-        Algorithm::Aes256Gcm => v1::Algorithm::Aes256Gcm,
-    };
+pub(super) fn key_out((key, revision): KeyAt) -> v1::Key {
     let state = match key.state {
         KeyState::Enabled => v1::KeyState::Enabled,
         KeyState::Disabled => v1::KeyState::Disabled,
     };
-    let version = |v: &KeyVersion| v1::KeyVersion { number: v.number, create_time: Some(timestamp(v.created)) };
     v1::Key {
         name: key.name.to_string(),
         id: key.id.0.to_vec().into(),
-        algorithm: algorithm.into(),
+        algorithm: key.algorithm as i32,
         state: state.into(),
         primary_version: key.primary,
         min_decrypt_version: key.min_decrypt,
-        versions: key.versions.iter().map(version).collect(),
+        versions: key.versions.iter().map(version_out).collect(),
         labels: key.labels.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect(),
         create_time: Some(timestamp(key.created)),
         update_time: Some(timestamp(key.updated)),
         revision,
+        rotation_period: key.policy.rotation.and_then(|rotation| duration(rotation.period_ms)),
+        next_rotation_time: key.policy.rotation.map(|rotation| timestamp(rotation.next)),
+        destroy_scheduled_duration: duration(key.policy.destroy_wait_ms),
+        deletion_protected: key.policy.protected,
+        exportable: key.policy.exportable,
     }
+}
+
+fn version_out(version: &KeyVersion) -> v1::KeyVersion {
+    let (state, destroy_time) = match version.state {
+        VersionState::Enabled => (v1::KeyVersionState::Enabled, None),
+        VersionState::Disabled => (v1::KeyVersionState::Disabled, None),
+        VersionState::DestroyScheduled(at) => (v1::KeyVersionState::DestroyScheduled, Some(timestamp(at))),
+        VersionState::Destroyed(at) => (v1::KeyVersionState::Destroyed, Some(timestamp(at))),
+    };
+    v1::KeyVersion {
+        number: version.number,
+        create_time: Some(timestamp(version.created)),
+        state: state.into(),
+        destroy_time,
+        imported: version.origin == Origin::Imported,
+        last_use_time: None,
+    }
+}
+
+pub(super) fn algorithm(number: i32) -> Parsed<Algorithm> {
+    Algorithm::from_number(number).ok_or(bad_field("algorithm", "must be a known algorithm"))
 }

@@ -5,22 +5,28 @@ mod audit;
 mod cluster;
 mod crypto;
 mod data_keys;
+mod key_versions;
 mod keys;
 mod rehearsal;
 mod resharing;
 mod roles;
 mod seal;
+mod signatures;
+mod tenants;
 
 pub(super) use approvals::*;
 pub(super) use audit::*;
 pub(super) use cluster::*;
 pub(super) use crypto::*;
 pub(super) use data_keys::*;
+pub(super) use key_versions::*;
 pub(super) use keys::*;
 pub(super) use rehearsal::*;
 pub(super) use resharing::*;
 pub(super) use roles::*;
 pub(super) use seal::*;
+pub(super) use signatures::*;
+pub(super) use tenants::*;
 
 use crate::service::{ReadOptions, RequestStamp};
 use bytes::Bytes;
@@ -125,6 +131,28 @@ fn rows(asked: u32) -> Parsed<usize> {
         1..=PAGE_ROWS_MAX => Ok(asked as usize),
         _ => Err(wanted("a page of at most 256")),
     }
+}
+
+fn bad_field(field: &'static str, why: &'static str) -> Error {
+    InvalidRequest::BadField(field, why).into()
+}
+
+fn bounded(field: &'static str, bytes: Bytes, bytes_max: usize) -> Parsed<Vec<u8>> {
+    if bytes.len() <= bytes_max { Ok(bytes.into()) } else { Err(InvalidRequest::FieldTooLong(field, bytes_max).into()) }
+}
+
+/// Rounds up, so that only 0 becomes 0.
+fn milliseconds(field: &'static str, given: Option<prost_types::Duration>) -> Parsed<Option<u64>> {
+    let ms = |given: prost_types::Duration| {
+        let (seconds, nanos) = (u64::try_from(given.seconds).ok()?, u64::try_from(given.nanos).ok()?);
+        Some(seconds.saturating_mul(1_000).saturating_add(nanos.div_ceil(1_000_000)))
+    };
+    given.map(|given| ms(given).ok_or(bad_field(field, "must not be negative"))).transpose()
+}
+
+/// None for 0.
+fn duration(ms: u64) -> Option<prost_types::Duration> {
+    std::time::Duration::from_millis(ms).try_into().ok().filter(|_| ms > 0)
 }
 
 fn timestamp(at: UnixMs) -> prost_types::Timestamp {

@@ -6,7 +6,7 @@ use claviger_core::codec::Canonical;
 use claviger_core::decide::{Role, RoleCursor};
 use claviger_core::error::InvalidRequest;
 use claviger_core::name::{Identity, KeyHash, KeyName, Segment};
-use claviger_core::policy::{GRANTS_MAX, KeyGrant, RoleKind, RoleSet};
+use claviger_core::policy::{GRANTS_MAX, KeyGrant, RoleKind, RoleSet, Use, UseSet};
 use claviger_proto::v1;
 
 pub(in crate::api) fn set_role(mut req: v1::SetRoleRequest) -> Parsed<SetRoleRequest> {
@@ -34,16 +34,22 @@ fn kind(number: i32) -> Parsed<RoleKind> {
 }
 
 fn grant(grant: &v1::KeyGrant) -> Parsed<KeyGrant> {
-    let (encrypt, decrypt) = (grant.encrypt, grant.decrypt);
-    if !(encrypt || decrypt) {
-        return Err(wanted("encrypt, decrypt or both for every key"));
+    let asked = [
+        (Use::Encrypt, grant.encrypt),
+        (Use::Decrypt, grant.decrypt),
+        (Use::Sign, grant.sign),
+        (Use::Verify, grant.verify),
+    ];
+    let uses: UseSet = asked.into_iter().filter_map(|(usage, is_asked)| is_asked.then_some(usage)).collect();
+    if uses.is_empty() {
+        return Err(wanted("at least one right for every key"));
     }
     if let Some(tenant) = grant.key.strip_suffix("/keys/*") {
         let tenant = tenant.strip_prefix("tenants/").ok_or(wanted("tenants/{tenant}/keys/{key}, or /keys/*"))?;
-        return Ok(KeyGrant { tenant: named("role.keys.key", tenant)?, key: None, encrypt, decrypt });
+        return Ok(KeyGrant { tenant: named("role.keys.key", tenant)?, key: None, uses });
     }
     let name: KeyName = named("role.keys.key", &grant.key)?;
-    Ok(KeyGrant { tenant: name.tenant, key: Some(name.key), encrypt, decrypt })
+    Ok(KeyGrant { tenant: name.tenant, key: Some(name.key), uses })
 }
 
 fn role_out((role, revision): RoleAt) -> v1::Role {
@@ -59,8 +65,10 @@ fn role_out((role, revision): RoleAt) -> v1::Role {
     };
     let grant = |grant: &KeyGrant| v1::KeyGrant {
         key: format!("tenants/{}/keys/{}", grant.tenant, grant.key.as_ref().map_or("*", Segment::as_str)),
-        encrypt: grant.encrypt,
-        decrypt: grant.decrypt,
+        encrypt: grant.allows(Use::Encrypt),
+        decrypt: grant.allows(Use::Decrypt),
+        sign: grant.allows(Use::Sign),
+        verify: grant.allows(Use::Verify),
     };
     v1::Role {
         identity: role.identity.to_string(),

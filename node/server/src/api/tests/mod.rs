@@ -1,11 +1,13 @@
 //! Tests the API of a node that is a cluster by itself, in memory: real certificates, authorizer, ledger, keys and
 //! audit log behind real gRPC messages. Only connections are missing.
 
+mod algorithms;
 mod audit;
 mod batch;
 mod chunks;
 mod cluster;
 mod health;
+mod key_lifecycle;
 mod pipeline;
 mod search;
 mod unreadable;
@@ -15,6 +17,7 @@ use crate::InitRequest;
 use crate::node::{Node, NodeConfig, Unseal};
 use crate::test_cluster::{Person, TestCluster, simulate};
 use claviger_core::audit::AuditRecord;
+use claviger_core::policy::UseSet;
 use claviger_core::policy::{GrantRecord, KeyGrant};
 use claviger_core::secret::Secret32;
 use claviger_env::runtime;
@@ -145,8 +148,7 @@ fn grants(guest: &Person, keys: &[(&str, bool, bool)]) -> GrantRecord {
     let grant = |(key, encrypt, decrypt): &(&str, bool, bool)| KeyGrant {
         tenant: "acme".parse().unwrap(),
         key: Some(key.parse().unwrap()),
-        encrypt: *encrypt,
-        decrypt: *decrypt,
+        uses: UseSet::ciphers(*encrypt, *decrypt),
     };
     GrantRecord { identity: guest.identity.clone(), grants: keys.iter().map(grant).collect() }
 }

@@ -43,6 +43,7 @@ impl TestNode {
             key: key(name),
             encrypt: *encrypt,
             decrypt: *decrypt,
+            ..Default::default()
         };
         let identity = guest.identity.to_string();
         let (kinds, keys) = (kinds.iter().map(|kind| (*kind).into()).collect(), keys.iter().map(grant).collect());

@@ -7,6 +7,7 @@ use crate::service::{Admitted, ReadOptions, RequestContext};
 use claviger_core::audit::{AuditRecord, RecordFilter, ResourceTag, subject};
 use claviger_core::decide::{self, Named};
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
+use claviger_core::key::VERSIONS_MAX;
 use claviger_core::keyring::Keyring;
 use claviger_core::name::{KeyName, NodeId};
 use claviger_core::policy::action::TailAudit;
@@ -105,16 +106,23 @@ impl AuditManager {
         Ok(texts.iter().flat_map(|text| tags(&opened.keyring, &keys, text)).collect())
     }
 
+    fn cached_names(&self, tags: &BTreeSet<ResourceTag>) -> Result<TagNames, Error> {
+        let opened = self.service.seal.opened()?;
+        let mut names = opened.tags.names(tags);
+        names.extend(tags.iter().filter_map(|tag| Some((*tag, opened.key_cache.name_of(tag)?.to_string()))));
+        Ok(names)
+    }
+
     /// Adds only the names that this node has used recently.
     pub(super) fn with_late_names(&self, records: Vec<Arc<AuditRecord>>) -> Result<Vec<NamedRecord>, Error> {
-        let names = self.service.seal.opened()?.tags.names(&Unnamed::of(&records).tags);
+        let names = self.cached_names(&Unnamed::of(&records).tags)?;
         Ok(named(records, &names))
     }
 
     /// Adds all names that the cluster knows.
     pub(super) async fn with_names(&self, records: Vec<Arc<AuditRecord>>) -> Result<Vec<NamedRecord>, Error> {
         let mut left = Unnamed::of(&records);
-        let mut names = self.service.seal.opened()?.tags.names(&left.tags);
+        let mut names = self.cached_names(&left.tags)?;
         names.keys().for_each(|tag| _ = left.tags.remove(tag));
         let nodes = self.service.ledger.roster().map_or_else(Vec::new, |roster| roster.members);
         let mut after = None;
@@ -123,7 +131,12 @@ impl AuditManager {
                 let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
                 if after.is_none() {
                     let nodes = nodes.iter().map(|member| subject::node(member.node));
-                    subject::roles().chain(nodes).for_each(|text| left.try_name(&opened.keyring, text, &mut names));
+                    let versions = (1..=VERSIONS_MAX as u32).map(Some).chain([None]).map(subject::version);
+                    let versions = versions.take(if left.versions { usize::MAX } else { 0 });
+                    subject::roles()
+                        .chain(nodes)
+                        .chain(versions)
+                        .for_each(|text| left.try_name(&opened.keyring, text, &mut names));
                 }
                 let (some, next) = decide::names(&opened.txn_ctx(&view, self.service.env.clock.now()), after)?;
                 some.iter().for_each(|one| left.try_all(&opened.keyring, one, &mut names));
@@ -162,6 +175,8 @@ struct Unnamed {
     keys: BTreeSet<u32>,
     /// True if some tags may stand for rights. Each key has many such texts.
     rights: bool,
+    /// True if some tags may stand for versions of keys.
+    versions: bool,
     /// Tenants whose rights to all keys were tried already.
     tenants: BTreeSet<String>,
 }
@@ -172,7 +187,9 @@ impl Unnamed {
         let tags: BTreeSet<ResourceTag> = tags.collect();
         let changes = [Some(Operation::SetRole), Some(Operation::DeleteRole)];
         let rights = records.iter().any(|record| changes.contains(&record.operation));
-        Unnamed { keys: tags.iter().map(|tag| tag.key).collect(), tags, rights, tenants: BTreeSet::new() }
+        let versions =
+            records.iter().filter_map(|record| record.operation).any(|call| call.word().ends_with("KeyVersion"));
+        Unnamed { versions, keys: tags.iter().map(|tag| tag.key).collect(), tags, rights, tenants: BTreeSet::new() }
     }
 
     fn try_all(&mut self, keyring: &Keyring, named: &Named, names: &mut TagNames) {
@@ -181,8 +198,9 @@ impl Unnamed {
                 self.try_name(keyring, key.to_string(), names);
                 self.try_rights(keyring, &key.to_string(), names);
                 let all = subject::keys_of(&key.tenant);
-                if self.rights && self.tenants.insert(all.clone()) {
+                if self.tenants.insert(all.clone()) {
                     self.try_rights(keyring, &all, names);
+                    self.try_name(keyring, all, names);
                 }
             }
             Named::Holder(identity) => self.try_name(keyring, identity.to_string(), names),

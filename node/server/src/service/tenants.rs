@@ -1,0 +1,48 @@
+//! Shows and changes the policies of tenants.
+
+use super::change::Replay;
+use super::{ReadOptions, RequestContext, RequestStamp, Service};
+use claviger_core::audit::subject;
+use claviger_core::codec::Canonical;
+use claviger_core::decide::{self, UpdateTenantRequest};
+use claviger_core::error::Error;
+use claviger_core::key::TenantPolicy;
+use claviger_core::name::Segment;
+use claviger_core::policy::GetTenant;
+
+/// A tenant, its policy, and the revision of the answer.
+pub type TenantAt = (Segment, TenantPolicy, u64);
+
+impl Replay for TenantPolicy {
+    fn replay(kept: &[u8]) -> Option<TenantPolicy> {
+        TenantPolicy::from_bytes(kept).ok()
+    }
+}
+
+impl Service {
+    pub async fn get_tenant(
+        &self,
+        ctx: &RequestContext,
+        (tenant, read): (Segment, ReadOptions),
+    ) -> Result<TenantAt, Error> {
+        ctx.concerns(subject::keys_of(&tenant));
+        let reading = ctx.reading(read).await?;
+        let tenant = self.permit::<GetTenant>(ctx.caller()?, tenant, &reading)?.spend();
+        ctx.rests_on(&reading);
+        let policy = decide::read_tenant(&reading.opened()?.txn_ctx(&reading.view, self.env.clock.now()), &tenant)?;
+        Ok((tenant, policy, reading.sequence()))
+    }
+
+    pub async fn update_tenant(
+        &self,
+        ctx: &RequestContext,
+        (tenant, req, request): (Segment, UpdateTenantRequest, RequestStamp),
+    ) -> Result<TenantAt, Error> {
+        ctx.concerns(subject::keys_of(&tenant));
+        self.check_periods(req.rotation_period_ms, req.destroy_wait_ms.filter(|ms| *ms > 0))?;
+        let changed = self.change(ctx, tenant.clone(), request, |txn_ctx, permit, stamp, drbg| {
+            decide::update_tenant(txn_ctx, permit, req, stamp, drbg)
+        });
+        changed.await.map(|(policy, revision)| (tenant, policy, revision))
+    }
+}
