@@ -28,7 +28,7 @@ pub(crate) struct ChunkCipher {
 
 /// True if this release can open what follows the header.
 pub(crate) fn is_known(header: &[u8]) -> bool {
-    header.starts_with(b"CLAV\x01\x02\0\0")
+    header.starts_with(b"CLAV\x01\x02\0\0") || header.starts_with(b"CLAV\x02\x02\0\0")
 }
 
 /// The node's answer has another form, or the stream is too long.

@@ -39,7 +39,7 @@ impl Client {
         context: &[(String, String)],
     ) -> Result<v1::DecryptResponse, Error> {
         let (ciphertext, context) = (ciphertext.into(), pairs(context));
-        self.decrypt_with(v1::DecryptRequest { name: name.into(), ciphertext, context, read: None }).await
+        self.decrypt_with(v1::DecryptRequest { name: name.into(), ciphertext, context, ..Default::default() }).await
     }
 
     /// As [`Client::decrypt`], with your own read options.

@@ -7,7 +7,8 @@ use claviger_proto::v1::{self, keys_client::KeysClient};
 /// Names have the form `tenants/{tenant}/keys/{key}`. Each change gets a `request_id` here unless you give one. So the
 /// client can repeat it after any failure, and it is made only once.
 impl Client {
-    /// Creates a key with its first version. Fails with `AlreadyExists` if the name is taken.
+    /// Creates a key with its first version. Fails with `AlreadyExists` if the name is taken. A node can take several
+    /// seconds for an RSA key: give the client a longer deadline for that.
     pub async fn create_key(&self, mut ask: v1::CreateKeyRequest) -> Result<v1::CreateKeyResponse, Error> {
         ask.request_id = self.request_id(ask.request_id);
         self.call(Repeat::Always, ask, |channel, ask| async move { KeysClient::new(channel).create_key(ask).await })
@@ -27,7 +28,7 @@ impl Client {
             .await
     }
 
-    /// Changes the labels, or the lowest version that still decrypts. Fails with `Aborted` if the key is not at the
+    /// Changes labels, the lowest version that decrypts, rotation or protection. Fails with `Aborted` if the key is not at the
     /// expected revision.
     pub async fn update_key(&self, mut ask: v1::UpdateKeyRequest) -> Result<v1::UpdateKeyResponse, Error> {
         ask.request_id = self.request_id(ask.request_id);
@@ -49,10 +50,94 @@ impl Client {
             .await
     }
 
-    /// Adds a version, which encrypts from now on. Older versions still decrypt.
+    /// Adds a version, which encrypts from now on. Older versions still decrypt. For RSA, see [`Client::create_key`].
     pub async fn rotate_key(&self, name: &str) -> Result<v1::RotateKeyResponse, Error> {
         let ask = v1::RotateKeyRequest { name: name.into(), request_id: self.request_id(Default::default()) };
         self.call(Repeat::Always, ask, |channel, ask| async move { KeysClient::new(channel).rotate_key(ask).await })
             .await
+    }
+
+    /// The public key of a version, or of the primary one for 0, in PEM.
+    pub async fn get_public_key(&self, name: &str, version: u32) -> Result<v1::GetPublicKeyResponse, Error> {
+        let ask = v1::GetPublicKeyRequest { name: name.into(), version, read: self.fresh_enough(None) };
+        let send = |channel, ask| async move { KeysClient::new(channel).get_public_key(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// Enables a disabled version.
+    pub async fn enable_key_version(&self, name: &str, version: u32) -> Result<v1::EnableKeyVersionResponse, Error> {
+        let ask =
+            v1::EnableKeyVersionRequest { name: name.into(), version, request_id: self.request_id(Default::default()) };
+        let send = |channel, ask| async move { KeysClient::new(channel).enable_key_version(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// Disables one version on every node.
+    pub async fn disable_key_version(&self, name: &str, version: u32) -> Result<v1::DisableKeyVersionResponse, Error> {
+        let ask = v1::DisableKeyVersionRequest {
+            name: name.into(),
+            version,
+            request_id: self.request_id(Default::default()),
+        };
+        let send = |channel, ask| async move { KeysClient::new(channel).disable_key_version(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// Stops one version or all, and schedules the deletion of their material.
+    pub async fn destroy_key_version(
+        &self,
+        mut ask: v1::DestroyKeyVersionRequest,
+    ) -> Result<v1::DestroyKeyVersionResponse, Error> {
+        ask.request_id = self.request_id(ask.request_id);
+        let send = |channel, ask| async move { KeysClient::new(channel).destroy_key_version(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// Takes a scheduled destruction back. The versions are disabled then.
+    pub async fn restore_key_version(
+        &self,
+        mut ask: v1::RestoreKeyVersionRequest,
+    ) -> Result<v1::RestoreKeyVersionResponse, Error> {
+        ask.request_id = self.request_id(ask.request_id);
+        let send = |channel, ask| async move { KeysClient::new(channel).restore_key_version(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// Creates a key from wrapped material, or adds a version to a key that was created so.
+    pub async fn import_key(&self, mut ask: v1::ImportKeyRequest) -> Result<v1::ImportKeyResponse, Error> {
+        ask.request_id = self.request_id(ask.request_id);
+        let send = |channel, ask| async move { KeysClient::new(channel).import_key(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// Wraps a version of an exportable key for an RSA public key in PEM. Refused as `unapproved` until custodians have approved it.
+    pub async fn export_key_version(
+        &self,
+        name: &str,
+        version: u32,
+        public_key: &str,
+    ) -> Result<v1::ExportKeyVersionResponse, Error> {
+        let ask = v1::ExportKeyVersionRequest {
+            name: name.into(),
+            version,
+            public_key: public_key.into(),
+            request_id: self.request_id(Default::default()),
+        };
+        let send = |channel, ask| async move { KeysClient::new(channel).export_key_version(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// The policy of `tenants/{tenant}`.
+    pub async fn get_tenant(&self, name: &str) -> Result<v1::GetTenantResponse, Error> {
+        let ask = v1::GetTenantRequest { name: name.into(), read: self.fresh_enough(None) };
+        let send = |channel, ask| async move { KeysClient::new(channel).get_tenant(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// Changes those fields of a tenant's policy that are present.
+    pub async fn update_tenant(&self, mut ask: v1::UpdateTenantRequest) -> Result<v1::UpdateTenantResponse, Error> {
+        ask.request_id = self.request_id(ask.request_id);
+        let send = |channel, ask| async move { KeysClient::new(channel).update_tenant(ask).await };
+        self.call(Repeat::Always, ask, send).await
     }
 }

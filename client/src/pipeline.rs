@@ -106,7 +106,8 @@ impl PipelineAsks {
     ) -> Result<(), Error> {
         let (ciphertext, context) = (ciphertext.into(), pairs(context));
         let read = self.client.fresh_enough(None);
-        self.send(id, Ask::Decrypt(v1::DecryptRequest { name: name.into(), ciphertext, context, read })).await
+        self.send(id, Ask::Decrypt(v1::DecryptRequest { name: name.into(), ciphertext, context, read, version: 0 }))
+            .await
     }
 
     /// As [`Client::re_encrypt_with`].

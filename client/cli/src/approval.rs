@@ -225,7 +225,7 @@ impl Shown {
     fn text(&self) -> Result<String, Failure> {
         let PendingApproval { lineage, requester, operation, body, expires, .. } = &self.petition;
         let approved: Vec<&str> = self.approvals.iter().map(|one| one.custodian.as_str()).collect();
-        let approved = if approved.is_empty() { "nobody yet".to_owned() } else { approved.join(", ") };
+        let approved = if approved.is_empty() { "no custodian yet".to_owned() } else { approved.join(", ") };
         Ok(format!(
             "request      {}\nasked by     {requester}\ncall         {}\n{}\nuntil        {}\nlineage      {lineage}\n\
              state        {}\napproved by  {approved}",
@@ -319,12 +319,18 @@ async fn gather(settings: &Settings) -> Result<(v1::ListApprovalsResponse, Vec<S
 }
 
 /// These calls need approvals whatever the policy says.
-const ALWAYS: &str = "`operator slot require`, `operator resharing --without`, and removing one of the last slots, \
+const ALWAYS: &str = "`key export`, `operator slot require`, `operator resharing --without`, and removing one of the last slots, \
                       always need approvals";
 
 /// Consequences of a call that its fields do not show.
 fn about(operation: Operation) -> &'static str {
     match operation {
+        Operation::ImportKey => {
+            "\n(The requester may know this key, and so read or forge what it protects. wrapped_key is only a fingerprint.)"
+        }
+        Operation::ExportKeyVersion => {
+            "\n(The holder of the private key to public_key gets this version for ever: disabling or destroying it here does not take it back.)"
+        }
         Operation::RequireSlots => {
             "\n(BOTH: from then on the cluster opens only with custodians and an HSM together. If the last HSM with a slot is lost, everything is lost, \
              however many shares there are. EITHER: custodians open it without an HSM, and each HSM with a slot opens its node without custodians.)"

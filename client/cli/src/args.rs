@@ -2,7 +2,7 @@
 
 use crate::{
     about, approval, audit, cert, crypt, custodian, datakey, inspect, key, offline, operator, output::Format,
-    reencrypt, role, whoami,
+    reencrypt, role, sign, tenant, whoami,
 };
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
@@ -107,6 +107,18 @@ pub enum Verb {
     /// Make a data key, to encrypt with outside of the cluster.
     #[command(name = "datakey", after_help = datakey::DATAKEY_EXAMPLES)]
     DataKey(datakey::DataKey),
+    /// Sign a file, or compute its HMAC.
+    #[command(after_help = sign::SIGN_EXAMPLES)]
+    Sign(sign::Sign),
+    /// Check a signature or an HMAC.
+    #[command(after_help = sign::VERIFY_EXAMPLES)]
+    Verify(sign::Verify),
+    /// Compute the shared secret of a key encapsulation, or of ECDH.
+    #[command(after_help = sign::DECAPSULATE_EXAMPLES)]
+    Decapsulate(sign::Decapsulate),
+    /// Set the defaults for a tenant's keys, and its quota.
+    #[command(subcommand, after_help = tenant::EXAMPLES)]
+    Tenant(tenant::Verb),
     /// Print random bytes.
     #[command(after_help = datakey::RANDOM_EXAMPLES)]
     Random(datakey::Random),

@@ -11,7 +11,8 @@ use crate::output::{self, Report};
 use crate::settings::Settings;
 use crate::stream::{Passage, Source};
 use clap::Args;
-use claviger_client::{CIPHERTEXT_EXTRA_BYTES, PLAINTEXT_BYTES_MAX};
+use claviger_client::{CIPHERTEXT_EXTRA_BYTES, Client, PLAINTEXT_BYTES_MAX, v1};
+use claviger_core::algorithm::{Algorithm, Family};
 use claviger_core::ciphertext::Suite;
 use std::fs::{File, Metadata};
 use std::io::IsTerminal;
@@ -60,7 +61,11 @@ pub struct Encrypt {
 
 /// What to decrypt.
 #[derive(Args)]
+#[command(disable_version_flag = true)]
 pub struct Decrypt {
+    /// Only for RSA keys: the version that encrypted [default: the primary one].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    version: Option<u32>,
     #[command(flatten)]
     job: Job,
     /// Hide the progress bar, which a terminal shows for more than 64 KiB.
@@ -95,32 +100,12 @@ impl Job {
     /// Refuses a redirection onto the input file: the shell has emptied it. At a terminal, asks before a file is
     /// replaced, unless it is the input and `in_place` is true.
     pub fn check_output(&self, in_place: bool) -> Result<(), Failure> {
-        let Some(path) = self.target() else { return self.check_redirection() };
+        let Some(path) = self.target() else { return check_redirection(self.file.as_deref()) };
         let there = std::fs::metadata(path).ok().filter(Metadata::is_file);
-        if self.force || there.is_none_or(|there| in_place && self.reads(&there)) {
+        if self.force || there.is_none_or(|there| in_place && is_input(self.file.as_deref(), &there)) {
             return Ok(());
         }
         confirm_at_terminal(&format!("{} exists already.", path.display()), "replace it")
-    }
-
-    /// The shell empties the file after `>` before it starts a program.
-    fn check_redirection(&self) -> Result<(), Failure> {
-        let Some(output) = standard(std::io::stdout()).filter(|output| self.reads(output)) else { return Ok(()) };
-        let name = self.file.as_deref().map_or("the input".into(), |file| file.display().to_string());
-        Err(match output.len() {
-            0 => Failure::new(format!("{name} is also the output, and the shell has emptied it"))
-                .next("restore its content from a copy, and write to another file: -o FILE"),
-            _ => Failure::new(format!("{name} is also the output")).next("write to another file: -o FILE"),
-        })
-    }
-
-    /// True if the input is this file.
-    fn reads(&self, output: &Metadata) -> bool {
-        let input = match self.file.as_deref().filter(|path| *path != Path::new("-")) {
-            Some(path) => std::fs::metadata(path).ok(),
-            None => standard(std::io::stdin()),
-        };
-        input.is_some_and(|input| input.is_file() && (input.dev(), input.ino()) == (output.dev(), output.ino()))
     }
 
     /// The output file; None for standard output.
@@ -134,11 +119,18 @@ impl Job {
     }
 
     /// Opens the ciphertext, and reads its beginning, or all of it if it is one message.
-    pub async fn ciphertext(&self) -> Result<(Source, Zeroizing<Vec<u8>>), Failure> {
+    pub async fn ciphertext(&self, client: &Client, key: &str) -> Result<(Source, Zeroizing<Vec<u8>>), Failure> {
         let source = Source::open(self.file.as_deref())?;
         let mut source = if self.base64 { source.decoded() } else { source };
         let head = source.head(CIPHERTEXT_BYTES_MAX + 1).await?;
-        recognize(&source.name, &head)?;
+        if let Err(unknown) = recognize(&source.name, &head) {
+            // A ciphertext of RSA has no header, and is as long as the modulus.
+            let is_rsa = |algorithm: Algorithm| matches!(algorithm.family(), Family::Rsa(..));
+            if ![256, 384, 512].contains(&head.len()) || !crate::key::algorithm_of(client, key).await.is_ok_and(is_rsa)
+            {
+                return Err(unknown);
+            }
+        }
         Ok((source, head))
     }
 
@@ -167,6 +159,26 @@ impl Job {
     }
 }
 
+/// The shell empties the file after `>` before it starts a program.
+pub fn check_redirection(file: Option<&Path>) -> Result<(), Failure> {
+    let Some(output) = standard(std::io::stdout()).filter(|output| is_input(file, output)) else { return Ok(()) };
+    let name = file.map_or("the input".into(), |file| file.display().to_string());
+    Err(match output.len() {
+        0 => Failure::new(format!("{name} is also the output, and the shell has emptied it"))
+            .next("restore its content from a copy, and write to another file: -o FILE"),
+        _ => Failure::new(format!("{name} is also the output")).next("write to another file: -o FILE"),
+    })
+}
+
+/// True if the input is this file.
+pub fn is_input(file: Option<&Path>, output: &Metadata) -> bool {
+    let input = match file.filter(|path| *path != Path::new("-")) {
+        Some(path) => std::fs::metadata(path).ok(),
+        None => standard(std::io::stdin()),
+    };
+    input.is_some_and(|input| input.is_file() && (input.dev(), input.ino()) == (output.dev(), output.ino()))
+}
+
 fn standard(stream: impl AsFd) -> Option<Metadata> {
     File::from(stream.as_fd().try_clone_to_owned().ok()?).metadata().ok()
 }
@@ -192,7 +204,7 @@ pub async fn decrypt(verb: Decrypt, settings: &Settings) -> Result<Report, Failu
     let job = verb.job;
     job.check_output(false)?;
     let (key, client) = (job.key(settings)?, settings.client()?);
-    let (source, mut head) = job.ciphertext().await?;
+    let (source, mut head) = job.ciphertext(&client, &key).await?;
     if Suite::of(&head) == Some(Suite::Stream) {
         let passage = Passage { key: &key, job: &job, quiet: verb.quiet, readers: Readers::Owner };
         return passage.decrypt(&client, source.with(&head)).await;
@@ -200,6 +212,15 @@ pub async fn decrypt(verb: Decrypt, settings: &Settings) -> Result<Report, Failu
     if head.len() > CIPHERTEXT_BYTES_MAX {
         return Err(Failure::new(format!("{}: is not what claviger encrypt made", source.name)));
     }
-    let answer = client.decrypt(&key, std::mem::take(&mut *head), &job.context).await?;
+    let (ciphertext, context) = (std::mem::take(&mut *head).into(), crate::reencrypt::pairs(&job.context));
+    let answer = client
+        .decrypt_with(v1::DecryptRequest {
+            name: key,
+            ciphertext,
+            context,
+            version: verb.version.unwrap_or(0),
+            read: None,
+        })
+        .await?;
     job.output(&answer.plaintext, Readers::Owner)
 }

@@ -1,8 +1,12 @@
 //! Converts values of the API to words for people and programs.
 
 use crate::clock;
+use crate::period;
+use crate::role::allowed;
 use claviger_client::v1;
+use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::name::{Digest, KeyHash};
+use claviger_core::policy::Use;
 use claviger_core::time::UnixMs;
 use serde_json::{Value, json};
 use std::str::FromStr;
@@ -42,11 +46,23 @@ fn key_state(state: i32) -> &'static str {
     }
 }
 
-fn algorithm(algorithm: i32) -> &'static str {
-    match v1::Algorithm::try_from(algorithm) {
-        Ok(v1::Algorithm::Aes256Gcm) => "aes_256_gcm",
-        Ok(v1::Algorithm::Unspecified) | Err(_) => "unknown",
+pub fn algorithm(number: i32) -> String {
+    Algorithm::from_number(number).map_or("unknown", Algorithm::word).to_lowercase()
+}
+
+pub fn version_state(version: &v1::KeyVersion) -> &'static str {
+    match v1::KeyVersionState::try_from(version.state) {
+        Ok(v1::KeyVersionState::Unspecified | v1::KeyVersionState::Enabled) => "enabled",
+        Ok(v1::KeyVersionState::Disabled) => "disabled",
+        Ok(v1::KeyVersionState::DestroyScheduled) => "destroy_scheduled",
+        Ok(v1::KeyVersionState::Destroyed) => "destroyed",
+        Err(_) => "unknown",
     }
+}
+
+/// The day, in UTC.
+pub fn last_use(version: &v1::KeyVersion) -> Option<String> {
+    Some(time(Some(&version.last_use_time?)).split_once('T')?.0.to_owned())
 }
 
 /// The names of the roles on the command line.
@@ -63,27 +79,40 @@ fn role_kind(kind: i32) -> &'static str {
 }
 
 pub fn key_json(key: &v1::Key) -> Value {
-    let version = |v: &v1::KeyVersion| json!({ "number": v.number, "create_time": time(v.create_time.as_ref()) });
+    let maybe = |stamp: Option<prost_types::Timestamp>| stamp.map(|stamp| time(Some(&stamp)));
+    let version = |v: &v1::KeyVersion| {
+        json!({
+            "number": v.number, "create_time": time(v.create_time.as_ref()), "state": version_state(v), "imported": v.imported,
+            "destroy_time": maybe(v.destroy_time), "last_use": last_use(v),
+        })
+    };
     json!({
         "name": key.name, "id": hex::encode(&key.id), "algorithm": algorithm(key.algorithm), "state": key_state(key.state),
         "primary_version": key.primary_version, "min_decrypt_version": key.min_decrypt_version,
         "versions": key.versions.iter().map(version).collect::<Vec<_>>(), "labels": key.labels,
         "create_time": time(key.create_time.as_ref()), "update_time": time(key.update_time.as_ref()),
-        "revision": key.revision,
+        "revision": key.revision, "deletion_protected": key.deletion_protected, "exportable": key.exportable,
+        "rotation_period_seconds": period::seconds(key.rotation_period), "next_rotation_time": maybe(key.next_rotation_time),
+        "destroy_scheduled_seconds": period::seconds(key.destroy_scheduled_duration),
     })
 }
 
 pub fn key_row(key: &v1::Key) -> Vec<String> {
     let labels: Vec<String> = key.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let versions = format!("{} (decrypts from {})", key.primary_version, key.min_decrypt_version);
-    vec![key.name.clone(), key_state(key.state).into(), versions, time(key.update_time.as_ref()), labels.join(" ")]
+    let signs = Algorithm::from_number(key.algorithm).is_some_and(|known| known.check(Purpose::Sign).is_ok());
+    let verb = if signs { "verifies" } else { "decrypts" };
+    let versions = format!("{} ({verb} from {})", key.primary_version, key.min_decrypt_version);
+    // A key whose primary version does not work must not look healthy.
+    let primary = key.versions.last().map(version_state).filter(|state| *state != "enabled");
+    let state = primary.map_or(key_state(key.state).into(), |state| format!("version {} {state}", key.primary_version));
+    vec![key.name.clone(), state, versions, time(key.update_time.as_ref()), algorithm(key.algorithm), labels.join(" ")]
 }
 
 /// Column names of [`key_row`].
-pub const KEY_HEAD: [&str; 5] = ["key", "state", "version", "changed", "labels"];
+pub const KEY_HEAD: [&str; 6] = ["key", "state", "version", "changed", "algorithm", "labels"];
 
 pub fn role_json(role: &v1::Role) -> Value {
-    let grant = |g: &v1::KeyGrant| json!({ "key": g.key, "encrypt": g.encrypt, "decrypt": g.decrypt });
+    let grant = |g: &v1::KeyGrant| json!({ "key": g.key, "encrypt": g.encrypt, "decrypt": g.decrypt, "sign": g.sign, "verify": g.verify });
     json!({
         "identity": role.identity, "kinds": role.kinds.iter().map(|k| role_kind(*k)).collect::<Vec<_>>(),
         "keys": role.keys.iter().map(grant).collect::<Vec<_>>(), "revision": role.revision,
@@ -92,12 +121,7 @@ pub fn role_json(role: &v1::Role) -> Value {
 
 pub fn role_row(role: &v1::Role) -> Vec<String> {
     let kinds: Vec<&str> = role.kinds.iter().map(|k| role_kind(*k)).collect();
-    let uses = |g: &v1::KeyGrant| match (g.encrypt, g.decrypt) {
-        (true, true) => "encrypt,decrypt",
-        (true, false) => "encrypt",
-        (false, true) => "decrypt",
-        (false, false) => "nothing",
-    };
+    let uses = |g: &v1::KeyGrant| allowed(g).map(Use::word).collect::<Vec<_>>().join(",");
     let keys: Vec<String> = role.keys.iter().map(|g| format!("{}={}", g.key, uses(g))).collect();
     vec![role.identity.clone(), kinds.join(" "), keys.join(" ")]
 }

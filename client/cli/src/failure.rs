@@ -112,6 +112,16 @@ impl From<StreamError> for Failure {
 fn refused(message: String, reason: &str) -> Failure {
     let next = match reason {
         "not_found" if message.contains("there is no key") => "`claviger key list` shows the keys that you may use",
+        "disabled" if message.contains("this version") => {
+            "an administrator can enable it: `claviger key enable KEY --version N`"
+        }
+        "destroy_scheduled" => {
+            "to keep it, an administrator runs `claviger key restore KEY --version N`, and then `key enable`"
+        }
+        "protected" => "remove the protection first: `claviger key update KEY --protected=false`",
+        "bad_signature" => {
+            "if the key was rotated since the signature was made, name the version that signed: --version N"
+        }
         "disabled" => "an administrator can enable it: `claviger key enable`",
         "undecryptable" => "check the key's name, the --context pairs and that the file is whole",
         "stale" => "read the key again, and repeat the command with its new revision",

@@ -1,14 +1,26 @@
 //! `claviger key`: keys and their life cycle.
 
+mod files;
+mod public;
+mod transfer;
+mod versions;
+
+pub use files::der_or_raw;
+
 use crate::display::{KEY_HEAD, key_json, key_row};
 use crate::failure::Failure;
 use crate::output::{Report, table, warn};
+use crate::period;
 use crate::settings::Settings;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, Subcommand};
 use claviger_client::{Client, Error, v1};
+use claviger_core::algorithm::{Algorithm, Family};
 use claviger_core::key::{VERSIONS_MANY, VERSIONS_MAX};
+use prost_types::Duration;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 pub const EXAMPLES: &str = "\
 A short name means a key of the default tenant: `invoices` is tenants/default/keys/invoices.
@@ -21,6 +33,8 @@ Examples:
 const CREATE_EXAMPLES: &str = "\
 Examples:
   claviger key create invoices
+  claviger key create payments --rotate-every 90 --protected
+  claviger key create releases --algorithm ec_sign_p256_sha256
   claviger key create tenants/acme/keys/backup --label owner=ops --label env=prod";
 const GET_EXAMPLES: &str = "Examples:\n  claviger key get invoices\n  claviger key get invoices --output json";
 const LIST_EXAMPLES: &str = "Examples:\n  claviger key list\n  claviger key list --tenant acme --output json";
@@ -28,18 +42,20 @@ const UPDATE_EXAMPLES: &str = "\
 Examples:
   claviger key update invoices --label owner=finance
   claviger key update invoices --no-labels
+  claviger key update invoices --rotate-every never --protected=false
   claviger key update invoices --min-decrypt-version 3 --expected-revision 118";
 const ROTATE_EXAMPLES: &str = "\
 Adds a version, which encrypts from now on. Ciphertexts of older versions can still be decrypted.
 
 Examples:
   claviger key rotate invoices";
-const ENABLE_EXAMPLES: &str = "Examples:\n  claviger key enable invoices";
+const ENABLE_EXAMPLES: &str = "Examples:\n  claviger key enable invoices\n  claviger key enable invoices --version 2";
 const DISABLE_EXAMPLES: &str = "\
-When this command has ended, every node refuses to encrypt and decrypt with the key.
+When this command has ended, every node refuses to use the key.
 
 Examples:
-  claviger key disable invoices";
+  claviger key disable invoices
+  claviger key disable invoices --version 2";
 
 /// Keys per page of a list.
 const PAGE_SIZE: u32 = 256;
@@ -50,24 +66,39 @@ pub enum Verb {
     /// Create a key with its first version.
     #[command(after_help = CREATE_EXAMPLES)]
     Create(Create),
-    /// Show a key, without its secret material.
+    /// Show a key and its versions, without secret material.
     #[command(after_help = GET_EXAMPLES)]
     Get(Named),
     /// List the keys of a tenant that you may see.
     #[command(after_help = LIST_EXAMPLES)]
     List(List),
-    /// Change labels, or the lowest version that still decrypts.
+    /// Change labels, rotation, protection, or the lowest version that still decrypts.
     #[command(after_help = UPDATE_EXAMPLES)]
     Update(Update),
     /// Add a version and encrypt with it from now on.
     #[command(after_help = ROTATE_EXAMPLES)]
     Rotate(Named),
-    /// Enable a disabled key.
+    /// Enable a disabled key, or one version.
     #[command(after_help = ENABLE_EXAMPLES)]
-    Enable(Named),
-    /// Disable a key on every node.
+    Enable(versions::Switch),
+    /// Disable a key, or one version, on every node.
     #[command(after_help = DISABLE_EXAMPLES)]
-    Disable(Named),
+    Disable(versions::Switch),
+    /// Stop versions now, and delete their material after a waiting period.
+    #[command(after_help = versions::DESTROY_EXAMPLES)]
+    Destroy(versions::Destroy),
+    /// Take a scheduled destruction back.
+    #[command(after_help = versions::RESTORE_EXAMPLES)]
+    Restore(versions::Chosen),
+    /// Print the public key.
+    #[command(after_help = public::EXAMPLES)]
+    Public(public::Public),
+    /// Bring in a key that was made elsewhere.
+    #[command(after_help = transfer::IMPORT_EXAMPLES)]
+    Import(transfer::Import),
+    /// Write a version of an exportable key to a file, wrapped for an RSA public key.
+    #[command(after_help = transfer::EXPORT_EXAMPLES)]
+    Export(transfer::Export),
 }
 
 /// One key.
@@ -87,6 +118,28 @@ pub struct Create {
     /// A label; may be repeated, 32 at most.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = pair)]
     labels: Vec<(String, String)>,
+    /// What the key does, and how.
+    #[arg(long, short, value_name = "ALGORITHM", default_value = "aes_256_gcm", ignore_case = true, value_parser = algorithms())]
+    algorithm: Algorithm,
+    /// Add a version this often, or `never`; only for AES keys [default: as the tenant says].
+    #[arg(long, value_name = "DAYS", value_parser = period::parse_or_never)]
+    rotate_every: Option<Duration>,
+    /// How long `key destroy` can be taken back; cannot be changed later [default: as the tenant says, else 30].
+    #[arg(long, value_name = "DAYS", value_parser = period::parse)]
+    destroy_after: Option<Duration>,
+    /// Refuse `key destroy` until the protection is removed.
+    #[arg(long)]
+    protected: bool,
+    /// Allow `key export`; cannot be changed later.
+    #[arg(long)]
+    exportable: bool,
+}
+
+fn algorithms() -> impl TypedValueParser<Value = Algorithm> {
+    static NAMES: LazyLock<Vec<String>> =
+        LazyLock::new(|| Algorithm::ALL.iter().map(|known| known.word().to_lowercase()).collect());
+    PossibleValuesParser::new(NAMES.iter().map(String::as_str))
+        .try_map(|name| Algorithm::from_word(&name.to_uppercase()).ok_or("unknown"))
 }
 
 /// Which keys.
@@ -99,7 +152,7 @@ pub struct List {
 
 /// What to change.
 #[derive(Args)]
-#[command(group(ArgGroup::new("change").required(true).multiple(true).args(["labels", "no_labels", "min_decrypt_version"])))]
+#[command(group(ArgGroup::new("change").required(true).multiple(true).args(["labels", "no_labels", "min_decrypt_version", "rotate_every", "protected"])))]
 pub struct Update {
     /// The key: `invoices`, or tenants/acme/keys/invoices.
     #[arg(value_name = "KEY")]
@@ -113,6 +166,12 @@ pub struct Update {
     /// The lowest version that decrypts from now on.
     #[arg(long, value_name = "N")]
     min_decrypt_version: Option<u32>,
+    /// Add a version this often, counted from the last rotation, or `never`.
+    #[arg(long, value_name = "DAYS", value_parser = period::parse_or_never)]
+    rotate_every: Option<Duration>,
+    /// Refuse `key destroy`; --protected=false allows it again.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    protected: Option<bool>,
     /// Change nothing unless the key is still at this revision.
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     expected_revision: u64,
@@ -140,28 +199,33 @@ pub async fn is_missing(client: &Client, name: &str) -> bool {
     matches!(client.get_key(name).await, Err(Error::Refused { reason, .. }) if reason == "not_found")
 }
 
+pub async fn algorithm_of(client: &Client, name: &str) -> Result<Algorithm, Failure> {
+    let number = client.get_key(name).await?.key.unwrap_or_default().algorithm;
+    Algorithm::from_number(number)
+        .ok_or_else(|| Failure::new("this release of claviger does not know the key's algorithm"))
+}
+
 pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
     match verb {
         Verb::Create(ask) => create(ask, settings).await,
         Verb::Get(ask) => {
             let answer = settings.client()?.get_key(&full(&ask, settings)?).await?;
-            shown(answer.key, answer.revision)
+            versions::detailed(answer.key, answer.revision)
         }
         Verb::List(ask) => list(ask, settings).await,
         Verb::Update(ask) => update(ask, settings).await,
         Verb::Rotate(ask) => {
-            let answer = settings.client()?.rotate_key(&full(&ask, settings)?).await?;
+            let answer = settings.patient_client()?.rotate_key(&full(&ask, settings)?).await?;
             answer.key.as_ref().and_then(fills_up).into_iter().for_each(|line| warn(&line));
             shown(answer.key, answer.revision)
         }
-        Verb::Enable(ask) => {
-            let answer = settings.client()?.enable_key(&full(&ask, settings)?).await?;
-            shown(answer.key, answer.revision)
-        }
-        Verb::Disable(ask) => {
-            let answer = settings.client()?.disable_key(&full(&ask, settings)?).await?;
-            shown(answer.key, answer.revision)
-        }
+        Verb::Enable(ask) => versions::enable(ask, settings).await,
+        Verb::Disable(ask) => versions::disable(ask, settings).await,
+        Verb::Destroy(ask) => versions::destroy(ask, settings).await,
+        Verb::Restore(ask) => versions::restore(ask, settings).await,
+        Verb::Public(ask) => public::run(ask, settings).await,
+        Verb::Import(ask) => transfer::import(ask, settings).await,
+        Verb::Export(ask) => transfer::export(ask, settings).await,
     }
 }
 
@@ -176,10 +240,11 @@ fn shown(key: Option<v1::Key>, revision: u64) -> Result<Report, Failure> {
 
 /// A warning if the key will soon have as many versions as a key can have.
 fn fills_up(key: &v1::Key) -> Option<String> {
-    let (name, count) = (&key.name, key.versions.len());
+    let (name, count) =
+        (&key.name, key.versions.iter().filter(|version| version.state() != v1::KeyVersionState::Destroyed).count());
     let told = || {
         format!(
-            "{name} has {count} of {VERSIONS_MAX} versions. At the limit it cannot be rotated: create another key, and re-encrypt with it \
+            "{name} has {count} of {VERSIONS_MAX} versions. At the limit it cannot be rotated: re-encrypt your data, and destroy old versions \
              (`claviger reencrypt --help`)"
         )
     };
@@ -189,10 +254,33 @@ fn fills_up(key: &v1::Key) -> Option<String> {
 async fn create(ask: Create, settings: &Settings) -> Result<Report, Failure> {
     let name = settings.key_name(&ask.name)?.to_string();
     let labels = unique(ask.labels)?;
-    let algorithm = v1::Algorithm::Aes256Gcm.into();
-    let request = v1::CreateKeyRequest { name, algorithm, labels, ..Default::default() };
-    let answer = settings.client()?.create_key(request).await?;
+    let request = v1::CreateKeyRequest {
+        name,
+        algorithm: ask.algorithm as i32,
+        labels,
+        rotation_period: ask.rotate_every,
+        destroy_scheduled_duration: ask.destroy_after,
+        deletion_protected: ask.protected,
+        exportable: ask.exportable,
+        ..Default::default()
+    };
+    let takes_seconds = matches!(ask.algorithm.family(), Family::Rsa(..));
+    let answer =
+        if takes_seconds { settings.patient_client()? } else { settings.client()? }.create_key(request).await?;
+    check_policy_known(
+        &answer.key,
+        ask.rotate_every.or(ask.destroy_after).is_some() || ask.protected || ask.exportable,
+    )?;
     shown(answer.key, answer.revision)
+}
+
+/// Nodes of older releases ignore the fields of a policy, and show none in their answers.
+fn check_policy_known(key: &Option<v1::Key>, asked_for: bool) -> Result<(), Failure> {
+    if asked_for && key.as_ref().is_some_and(|key| key.destroy_scheduled_duration.is_none()) {
+        let why = "the key was saved without rotation, protection or export: the node's release does not know them";
+        return Err(Failure::new(why).next("install this release on every node"));
+    }
+    Ok(())
 }
 
 async fn update(ask: Update, settings: &Settings) -> Result<Report, Failure> {
@@ -201,10 +289,13 @@ async fn update(ask: Update, settings: &Settings) -> Result<Report, Failure> {
         name: settings.key_name(&ask.name)?.to_string(),
         labels: labels.map(|labels| v1::Labels { labels }),
         min_decrypt_version: ask.min_decrypt_version,
+        rotation_period: ask.rotate_every,
+        deletion_protected: ask.protected,
         expected_revision: ask.expected_revision,
         ..Default::default()
     };
     let answer = settings.client()?.update_key(request).await?;
+    check_policy_known(&answer.key, ask.rotate_every.is_some() || ask.protected.is_some())?;
     shown(answer.key, answer.revision)
 }
 

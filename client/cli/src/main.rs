@@ -31,6 +31,7 @@ mod offline;
 mod openpgp;
 mod operator;
 mod output;
+mod period;
 #[path = "../../src/private_file.rs"]
 mod private_file;
 mod proof;
@@ -43,10 +44,12 @@ mod role;
 mod settings;
 mod shares;
 mod sheet;
+mod sign;
 mod slots;
 mod snapshot;
 mod status;
 mod stream;
+mod tenant;
 mod transcripts;
 mod variables;
 mod whoami;
@@ -116,6 +119,10 @@ fn dispatch(verb: Verb, settings: &Settings, out: &Out) -> Result<Report, Failur
             Verb::Decrypt(verb) => crypt::decrypt(verb, settings).await,
             Verb::ReEncrypt(verb) => reencrypt::run(verb, settings).await,
             Verb::DataKey(verb) => datakey::data_key(verb, settings).await,
+            Verb::Sign(verb) => sign::sign(verb, settings).await,
+            Verb::Verify(verb) => sign::verify(verb, settings).await,
+            Verb::Decapsulate(verb) => sign::decapsulate(verb, settings).await,
+            Verb::Tenant(verb) => tenant::run(verb, settings).await,
             Verb::Random(verb) => datakey::random(verb, settings).await,
             Verb::Inspect(verb) => inspect::run(verb).await,
             Verb::Role(verb) => role::run(verb, settings).await,

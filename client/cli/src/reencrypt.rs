@@ -33,9 +33,13 @@ Examples:
 /// The error for files that are longer than one message.
 const TOO_LONG: &str = "is longer than 64 KiB and 128 bytes; decrypt it and encrypt it again";
 
-/// What to encrypt anew.
+/// What to encrypt again.
 #[derive(Args)]
+#[command(disable_version_flag = true)]
 pub struct ReEncrypt {
+    /// Only for RSA keys: the version that encrypted [default: the primary one].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    version: Option<u32>,
     #[command(flatten)]
     job: Job,
     /// The key to encrypt with [default: the same].
@@ -55,6 +59,7 @@ pub struct ReEncrypt {
 /// Options that are the same for every file.
 struct Ask {
     name: String,
+    version: u32,
     destination: String,
     context: Vec<v1::ContextPair>,
     new_context: Option<v1::EncryptionContext>,
@@ -82,7 +87,7 @@ pub async fn run(verb: ReEncrypt, settings: &Settings) -> Result<Report, Failure
     verb.job.refuse_terminal()?;
     verb.job.check_output(true)?;
     let client = settings.client()?;
-    let (source, ciphertext) = verb.job.ciphertext().await?;
+    let (source, ciphertext) = verb.job.ciphertext(&client, &ask.name).await?;
     if ciphertext.len() > CIPHERTEXT_BYTES_MAX {
         return Err(Failure::new(format!("{}: {TOO_LONG}", source.name)));
     }
@@ -97,6 +102,7 @@ impl Ask {
         Ok(Ask {
             name: verb.job.key(settings)?,
             destination: destination.map(|name| name.to_string()).unwrap_or_default(),
+            version: verb.version.unwrap_or(0),
             context: pairs(&verb.job.context),
             new_context: replaced.then(|| v1::EncryptionContext { pairs: pairs(&verb.new_context) }),
         })
@@ -104,6 +110,7 @@ impl Ask {
 
     fn about(&self, ciphertext: Vec<u8>) -> v1::ReEncryptRequest {
         v1::ReEncryptRequest {
+            source_version: self.version,
             name: self.name.clone(),
             ciphertext: ciphertext.into(),
             context: self.context.clone(),
@@ -114,7 +121,7 @@ impl Ask {
     }
 }
 
-fn pairs(given: &[(String, String)]) -> Vec<v1::ContextPair> {
+pub fn pairs(given: &[(String, String)]) -> Vec<v1::ContextPair> {
     given.iter().map(|(name, value)| v1::ContextPair { name: name.clone(), value: value.clone() }).collect()
 }
 

@@ -11,6 +11,7 @@ use crate::x509;
 use clap::{Args, Subcommand};
 use claviger_client::v1;
 use claviger_core::name::{Identity, KeyHash};
+use claviger_core::policy::Use;
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -100,7 +101,7 @@ pub struct Set {
     /// A role: administrator, operator, custodian or auditor; may be repeated.
     #[arg(long = "kind", value_name = "KIND", required_unless_present = "grants")]
     kinds: Vec<String>,
-    /// A key and what may be done with it: encrypt, decrypt or both; may be repeated, 256 at most.
+    /// A key and what may be done with it: encrypt, decrypt, sign, verify; may be repeated, 256 at most.
     #[arg(long = "grant", value_name = "KEY=USES")]
     grants: Vec<String>,
     /// Remove the custodian's role even from a person who holds a share.
@@ -185,21 +186,31 @@ fn kind(word: &str) -> Result<i32, Failure> {
 fn grant(text: &str, settings: &Settings) -> Result<v1::KeyGrant, Failure> {
     let bad = || {
         Failure::new(format!("{text:?} gives no right to a key"))
-            .next("write KEY=encrypt, KEY=decrypt or KEY=encrypt,decrypt")
+            .next("write KEY=encrypt, KEY=decrypt or KEY=encrypt,decrypt; for signatures KEY=sign,verify")
     };
     let (key, uses) = text.rsplit_once('=').ok_or_else(bad)?;
-    let mut grant = v1::KeyGrant { key: granted(key, settings)?, encrypt: false, decrypt: false };
+    let mut grant = v1::KeyGrant { key: granted(key, settings)?, ..Default::default() };
     for word in uses.split(',') {
-        let right = match word {
-            "encrypt" => &mut grant.encrypt,
-            "decrypt" => &mut grant.decrypt,
-            _ => return Err(bad()),
-        };
+        let right = flag(&mut grant, Use::from_word(word).ok_or_else(bad)?);
         if std::mem::replace(right, true) {
             return Err(bad());
         }
     }
     Ok(grant)
+}
+
+fn flag(grant: &mut v1::KeyGrant, usage: Use) -> &mut bool {
+    match usage {
+        Use::Encrypt => &mut grant.encrypt,
+        Use::Decrypt => &mut grant.decrypt,
+        Use::Sign => &mut grant.sign,
+        Use::Verify => &mut grant.verify,
+    }
+}
+
+pub fn allowed(grant: &v1::KeyGrant) -> impl Iterator<Item = Use> {
+    let mut grant = grant.clone();
+    Use::ALL.iter().copied().filter(move |usage| *flag(&mut grant, *usage))
 }
 
 /// A key's full name, or for `*` all keys of the tenant.

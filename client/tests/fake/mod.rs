@@ -372,6 +372,15 @@ impl crypto_server::Crypto for Fake {
             frames.filter_map(move |frame| frame.map(|frame| fake.item(frame)).transpose()).map(Result::flatten);
         Ok(Response::new(Box::pin(answers)))
     }
+    async fn sign(&self, _: Request<v1::SignRequest>) -> Reply<v1::SignResponse> {
+        Err(Status::unimplemented(""))
+    }
+    async fn verify(&self, _: Request<v1::VerifyRequest>) -> Reply<v1::VerifyResponse> {
+        Err(Status::unimplemented(""))
+    }
+    async fn decapsulate(&self, _: Request<v1::DecapsulateRequest>) -> Reply<v1::DecapsulateResponse> {
+        Err(Status::unimplemented(""))
+    }
 }
 
 impl Fake {
@@ -438,6 +447,42 @@ impl keys_server::Keys for Fake {
         let ask = request.into_inner();
         let (key, revision) = self.key("RotateKey", ask.name, &ask.request_id)?;
         Ok(Response::new(v1::RotateKeyResponse { key, revision }))
+    }
+    async fn get_public_key(&self, _: Request<v1::GetPublicKeyRequest>) -> Reply<v1::GetPublicKeyResponse> {
+        Err(Status::unimplemented(""))
+    }
+    async fn enable_key_version(&self, _: Request<v1::EnableKeyVersionRequest>) -> Reply<v1::EnableKeyVersionResponse> {
+        Err(Status::unimplemented(""))
+    }
+    async fn disable_key_version(
+        &self,
+        _: Request<v1::DisableKeyVersionRequest>,
+    ) -> Reply<v1::DisableKeyVersionResponse> {
+        Err(Status::unimplemented(""))
+    }
+    async fn destroy_key_version(
+        &self,
+        _: Request<v1::DestroyKeyVersionRequest>,
+    ) -> Reply<v1::DestroyKeyVersionResponse> {
+        Err(Status::unimplemented(""))
+    }
+    async fn restore_key_version(
+        &self,
+        _: Request<v1::RestoreKeyVersionRequest>,
+    ) -> Reply<v1::RestoreKeyVersionResponse> {
+        Err(Status::unimplemented(""))
+    }
+    async fn import_key(&self, _: Request<v1::ImportKeyRequest>) -> Reply<v1::ImportKeyResponse> {
+        Err(Status::unimplemented(""))
+    }
+    async fn export_key_version(&self, _: Request<v1::ExportKeyVersionRequest>) -> Reply<v1::ExportKeyVersionResponse> {
+        Err(Status::unimplemented(""))
+    }
+    async fn get_tenant(&self, _: Request<v1::GetTenantRequest>) -> Reply<v1::GetTenantResponse> {
+        Err(Status::unimplemented(""))
+    }
+    async fn update_tenant(&self, _: Request<v1::UpdateTenantRequest>) -> Reply<v1::UpdateTenantResponse> {
+        Err(Status::unimplemented(""))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Single rights: `claviger role grant` and `role revoke`, and what `role set` takes away.
 
-use super::{grant, identity, kind};
+use super::{allowed, flag, grant, identity, kind};
 use crate::display::{ROLE_HEAD, ROLES, role_json, role_row};
 use crate::failure::Failure;
 use crate::key::is_missing;
@@ -8,12 +8,13 @@ use crate::output::{Report, table, warn};
 use crate::settings::Settings;
 use clap::Args;
 use claviger_client::{Client, Error, v1};
+use claviger_core::policy::Use;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 pub const GRANT_EXAMPLES: &str = "\
-Adds rights, and keeps those that the identity has. A RIGHT is KEY=encrypt, KEY=decrypt or KEY=encrypt,decrypt, or a \
+Adds rights, and keeps those that the identity has. A RIGHT is KEY=encrypt,decrypt,sign,verify with any of the four, or a \
 role: administrator, operator, custodian or auditor. KEY may be `*` for all keys of the tenant.
 
 Examples:
@@ -51,14 +52,13 @@ pub struct Revoke {
 enum Right {
     /// The number of a `RoleKind`.
     Role(i32),
-    Encrypt(String),
-    Decrypt(String),
+    Key(Use, String),
 }
 
 impl Right {
     fn key(&self) -> Option<&String> {
         match self {
-            Right::Encrypt(key) | Right::Decrypt(key) => Some(key),
+            Right::Key(_, key) => Some(key),
             Right::Role(_) => None,
         }
     }
@@ -72,8 +72,7 @@ impl fmt::Display for Right {
             Right::Role(kind) => {
                 f.write_str(ROLES.iter().find(|(known, _)| *known as i32 == *kind).map_or("unknown", |(_, word)| word))
             }
-            Right::Encrypt(key) => write!(f, "encrypt with {key}"),
-            Right::Decrypt(key) => write!(f, "decrypt with {key}"),
+            Right::Key(usage, key) => write!(f, "{} with {key}", usage.word()),
         }
     }
 }
@@ -201,13 +200,12 @@ fn asked(words: &[String], settings: &Settings) -> Result<Rights, Failure> {
 
 fn unknown(word: &str) -> Failure {
     Failure::new(format!("{word:?} is not a right")).next(
-        "a right is KEY=encrypt, KEY=decrypt or KEY=encrypt,decrypt, or one of administrator, operator, custodian, auditor",
+        "a right is KEY=encrypt,decrypt,sign,verify with any of the four, or one of administrator, operator, custodian, auditor",
     )
 }
 
 fn uses(grant: &v1::KeyGrant) -> impl Iterator<Item = Right> {
-    let encrypt = grant.encrypt.then(|| Right::Encrypt(grant.key.clone()));
-    encrypt.into_iter().chain(grant.decrypt.then(|| Right::Decrypt(grant.key.clone())))
+    allowed(grant).map(|usage| Right::Key(usage, grant.key.clone()))
 }
 
 fn rights(role: &v1::Role) -> Rights {
@@ -220,8 +218,7 @@ fn role(identity: String, rights: &Rights) -> v1::Role {
     for right in rights {
         match right {
             Right::Role(kind) => kinds.push(*kind),
-            Right::Encrypt(key) => keys.entry(key).or_default().encrypt = true,
-            Right::Decrypt(key) => keys.entry(key).or_default().decrypt = true,
+            Right::Key(usage, key) => *flag(keys.entry(key).or_default(), *usage) = true,
         }
     }
     if !keys.is_empty() {
@@ -236,7 +233,7 @@ mod tests {
     use super::*;
 
     fn key(key: &str, encrypt: bool, decrypt: bool) -> v1::KeyGrant {
-        v1::KeyGrant { key: key.into(), encrypt, decrypt }
+        v1::KeyGrant { key: key.into(), encrypt, decrypt, ..Default::default() }
     }
 
     #[test]
@@ -251,7 +248,7 @@ mod tests {
         let has = rights(&before);
         assert_eq!(listed(&has), "auditor, encrypt with k, encrypt with l, decrypt with k");
         assert_eq!(role("a".into(), &has), before);
-        let taken = Rights::from([Right::Encrypt("k".into()), Right::Encrypt("l".into())]);
+        let taken = Rights::from([Right::Key(Use::Encrypt, "k".into()), Right::Key(Use::Encrypt, "l".into())]);
         assert_eq!(role("a".into(), &(&has - &taken)).keys, [key("k", false, true)]);
         let auditor = role("a".into(), &Rights::from([Right::Role(v1::RoleKind::Auditor.into())]));
         assert_eq!(auditor.kinds, [i32::from(v1::RoleKind::Auditor)], "who may use no key is no key user");

@@ -1,0 +1,148 @@
+//! `claviger key import` and `key export`.
+
+use super::{Named, algorithms, der_or_raw, full, pair, shown, unique};
+use crate::failure::Failure;
+use crate::files::{self, Readers};
+use crate::output::{Report, warn};
+use crate::settings::Settings;
+use crate::{display, random};
+use clap::Args;
+use claviger_client::{Client, v1};
+use claviger_core::algorithm::{Algorithm, Purpose};
+use claviger_core::crypto::key_encoding;
+use claviger_core::crypto::key_wrap::WrapRecipient;
+use claviger_core::crypto::private::VALUE_BYTES_MAX;
+use claviger_core::secret::SecretBytes;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+pub const IMPORT_EXAMPLES: &str = "\
+FILE holds a private key in PEM or DER, or the raw bytes of an AES or HMAC key. It is wrapped on this machine, so that only a node \
+can read it. Importing under the name of an imported key adds a version.
+
+Examples:
+  claviger key create wrapper --algorithm rsa_oaep_4096_sha256_aes_256
+  claviger key import releases private.pem --algorithm ec_sign_p256_sha256 --wrapping-key wrapper";
+pub const EXPORT_EXAMPLES: &str = "\
+Custodians must approve each export. To move a key to another cluster, give the public key of a wrapping key there.
+
+Examples:
+  claviger key export archive --version 1 --to wrapper.pem -o archive.wrapped";
+
+/// What to import.
+#[derive(Args)]
+pub struct Import {
+    #[command(flatten)]
+    key: Named,
+    /// The file with the key.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// What the key does, and how.
+    #[arg(long, short, value_name = "ALGORITHM", ignore_case = true, value_parser = algorithms())]
+    algorithm: Algorithm,
+    /// A key of the same tenant, with the algorithm rsa_oaep_4096_sha256_aes_256.
+    #[arg(long, value_name = "KEY")]
+    wrapping_key: String,
+    /// FILE is wrapped already, by `key export` or by an HSM.
+    #[arg(long)]
+    wrapped: bool,
+    /// As `key export` printed it. An AES key needs it to decrypt what it has encrypted before.
+    #[arg(long, value_name = "HEX")]
+    version_id: Option<String>,
+    /// A label; may be repeated, 32 at most.
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = pair)]
+    labels: Vec<(String, String)>,
+}
+
+/// What to export.
+#[derive(Args)]
+#[command(disable_version_flag = true)]
+pub struct Export {
+    #[command(flatten)]
+    key: Named,
+    /// The version.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    version: u32,
+    /// The recipient's RSA public key, of at least 3072 bits.
+    #[arg(long, value_name = "FILE")]
+    to: PathBuf,
+    /// The file to write.
+    #[arg(long, short, value_name = "FILE")]
+    out: PathBuf,
+    /// Replace an existing file.
+    #[arg(long)]
+    force: bool,
+}
+
+pub async fn import(ask: Import, settings: &Settings) -> Result<Report, Failure> {
+    let (client, wrapping_key) = (settings.client()?, settings.key_name(&ask.wrapping_key)?.to_string());
+    let version_id = hex::decode(ask.version_id.unwrap_or_default())
+        .map_err(|_| Failure::new("--version-id must be 56 hexadecimal digits"))?;
+    let wrapped_key = match ask.wrapped {
+        true => files::read(&ask.file, VALUE_BYTES_MAX)?.to_vec(),
+        false => wrap(&client, &wrapping_key, &read_key(&ask.file, ask.algorithm)?).await?,
+    };
+    if ask.wrapped && version_id.is_empty() && ask.algorithm == Algorithm::Aes256Gcm {
+        warn("without --version-id this key decrypts nothing that another cluster has encrypted with it");
+    }
+    let request = v1::ImportKeyRequest {
+        name: full(&ask.key, settings)?,
+        algorithm: ask.algorithm as i32,
+        labels: unique(ask.labels)?,
+        wrapping_key,
+        wrapped_key: wrapped_key.into(),
+        version_id: version_id.into(),
+        ..Default::default()
+    };
+    let answer = client.import_key(request).await?;
+    shown(answer.key, answer.revision)
+}
+
+/// Checks the key as a node would, so that the error can name the file.
+fn read_key(path: &Path, algorithm: Algorithm) -> Result<SecretBytes, Failure> {
+    let is_raw = algorithm.check(Purpose::PublicKey).is_err();
+    let mut bytes = if is_raw { files::read(path, VALUE_BYTES_MAX)? } else { der_or_raw(path, "PRIVATE KEY")? };
+    if is_raw && !bytes.is_empty() && bytes.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace()) {
+        warn(&format!(
+            "{} holds text, which is taken byte by byte, line ends too; decode it first if it is hexadecimal or Base64",
+            path.display()
+        ));
+    }
+    let key = SecretBytes::take(std::mem::take(&mut *bytes));
+    key_encoding::decode(algorithm, &key).map_err(|why| files::at(path, why))?;
+    Ok(key)
+}
+
+/// Wraps only for a wrapping key: with another RSA key, its users could unwrap the result.
+async fn wrap(client: &Client, wrapping_key: &str, key: &SecretBytes) -> Result<Vec<u8>, Failure> {
+    let unfit = || {
+        Failure::new(format!("{wrapping_key} is not a wrapping key"))
+            .next("create one: `claviger key create NAME --algorithm rsa_oaep_4096_sha256_aes_256`")
+    };
+    super::algorithm_of(client, wrapping_key).await?.check(Purpose::Unwrap).map_err(|_| unfit())?;
+    let public = pem::parse(client.get_public_key(wrapping_key, 0).await?.pem).map_err(|_| unfit())?;
+    let recipient = WrapRecipient::parse(public.contents()).map_err(|_| unfit())?;
+    recipient.wrap(key, random::fresh()).map_err(|why| Failure::new(why.to_string()))
+}
+
+pub async fn export(ask: Export, settings: &Settings) -> Result<Report, Failure> {
+    let (name, der) = (full(&ask.key, settings)?, der_or_raw(&ask.to, "PUBLIC KEY")?);
+    WrapRecipient::parse(&der).map_err(|why| files::at(&ask.to, why))?;
+    // Before the call, which uses the approvals up.
+    files::refuse_existing(&[&ask.out], ask.force)?;
+    drop(files::Part::create(&ask.out, Readers::Owner)?);
+    let public_key = pem::encode(&pem::Pem::new("PUBLIC KEY", der.to_vec())).replace('\r', "");
+    let answer = settings.client()?.export_key_version(&name, ask.version, &public_key).await?;
+    files::replace(&ask.out, &answer.wrapped_key, Readers::Owner)?;
+    let (file, algorithm, id) =
+        (ask.out.display(), display::algorithm(answer.algorithm), hex::encode(&answer.version_id));
+    let text = format!(
+        "{file} holds version {} of {name}. Keep this command with it, for another cluster:\n\
+         claviger key import {name} {file} --wrapped --algorithm {algorithm} --version-id {id} --wrapping-key KEY",
+        ask.version
+    );
+    Ok(Report::new(
+        json!({ "file": file.to_string(), "algorithm": algorithm, "version_id": id, "revision": answer.revision }),
+        text,
+    ))
+}

@@ -1,0 +1,97 @@
+//! `claviger tenant`: defaults for the keys of a tenant, and its quota.
+
+use crate::failure::Failure;
+use crate::output::{Report, table};
+use crate::period;
+use crate::settings::Settings;
+use clap::{ArgGroup, Args, Subcommand};
+use claviger_client::v1;
+use prost_types::Duration;
+use serde_json::json;
+
+pub const EXAMPLES: &str = "\
+A tenant need not be created. Settings that you leave out stay as they are, and 0 removes one.
+
+Examples:
+  claviger tenant set acme --rotate-every 90 --destroy-after 30 --keys 1000
+  claviger tenant get acme";
+
+/// What to do with a tenant.
+#[derive(Subcommand)]
+pub enum Verb {
+    /// Show the policy of a tenant.
+    #[command(after_help = EXAMPLES)]
+    Get(Named),
+    /// Change the policy of a tenant.
+    #[command(after_help = EXAMPLES)]
+    Set(Set),
+}
+
+/// One tenant.
+#[derive(Args)]
+pub struct Named {
+    /// The tenant [default: that of the configuration file, else `default`].
+    #[arg(value_name = "TENANT")]
+    tenant: Option<String>,
+}
+
+/// What to change.
+#[derive(Args)]
+#[command(group(ArgGroup::new("change").required(true).multiple(true)))]
+pub struct Set {
+    #[command(flatten)]
+    named: Named,
+    /// Rotate AES keys that are created from now on this often.
+    #[arg(long, group = "change", value_name = "DAYS", value_parser = period::parse_or_never)]
+    rotate_every: Option<Duration>,
+    /// Let every version wait at least this long for its destruction.
+    #[arg(long, group = "change", value_name = "DAYS", value_parser = period::parse)]
+    destroy_after: Option<Duration>,
+    /// Allow at most this many keys.
+    #[arg(long, group = "change", value_name = "N")]
+    keys: Option<u32>,
+}
+
+impl Named {
+    fn full(&self, settings: &Settings) -> Result<String, Failure> {
+        Ok(match &self.tenant {
+            Some(name) => format!("tenants/{}", name.strip_prefix("tenants/").unwrap_or(name)),
+            None => format!("tenants/{}", settings.tenant()?),
+        })
+    }
+}
+
+pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
+    let client = settings.client()?;
+    let (tenant, revision) = match verb {
+        Verb::Get(ask) => client.get_tenant(&ask.full(settings)?).await.map(|got| (got.tenant, got.revision))?,
+        Verb::Set(ask) => {
+            let request = v1::UpdateTenantRequest {
+                name: ask.named.full(settings)?,
+                rotation_period: ask.rotate_every,
+                destroy_scheduled_duration: ask.destroy_after,
+                keys_max: ask.keys,
+                ..Default::default()
+            };
+            client.update_tenant(request).await.map(|set| (set.tenant, set.revision))?
+        }
+    };
+    let v1::Tenant { name, rotation_period, destroy_scheduled_duration: wait, keys_max, keys } =
+        tenant.unwrap_or_default();
+    let has_quota = keys_max > 0;
+    let json = json!({
+        "name": name, "rotation_period_seconds": period::seconds(rotation_period), "destroy_scheduled_seconds": period::seconds(wait),
+        "keys_max": has_quota.then_some(keys_max), "keys": has_quota.then_some(keys),
+    });
+    let row = [
+        Some(name),
+        rotation_period.map(period::text),
+        wait.map(period::text),
+        has_quota.then(|| format!("{keys} of {keys_max} keys")),
+    ];
+    let row = row.map(|cell| cell.unwrap_or_else(|| "not set".into())).to_vec();
+    Ok(Report::new(
+        json!({ "tenant": json, "revision": revision }),
+        table(&["tenant", "rotate every", "destroy after", "quota"], &[row]),
+    ))
+}

@@ -1,0 +1,87 @@
+//! Signatures, MACs and key agreement.
+
+use crate::call::{Client, Repeat};
+use crate::error::Error;
+use bytes::Bytes;
+use claviger_proto::v1::{self, crypto_client::CryptoClient};
+
+impl Client {
+    /// Signs up to 64 KiB with the key's primary version, or computes their HMAC. Keep the answer's version beside the signature.
+    pub async fn sign(&self, name: &str, data: impl Into<Bytes>) -> Result<v1::SignResponse, Error> {
+        self.sign_with(v1::SignRequest { name: name.into(), data: Some(data.into()), ..Default::default() }).await
+    }
+
+    /// As [`Client::sign`], with a digest or your own read options.
+    pub async fn sign_with(&self, mut ask: v1::SignRequest) -> Result<v1::SignResponse, Error> {
+        ask.read = self.fresh_enough(ask.read);
+        let send = |channel, ask| async move { CryptoClient::new(channel).sign(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// Succeeds only if `version`, or the primary one for 0, has made the signature. Else the reason is `bad_signature`.
+    pub async fn verify(
+        &self,
+        name: &str,
+        version: u32,
+        data: impl Into<Bytes>,
+        signature: impl Into<Bytes>,
+    ) -> Result<v1::VerifyResponse, Error> {
+        let (data, signature) = (Some(data.into()), signature.into());
+        self.verify_with(v1::VerifyRequest { name: name.into(), data, signature, version, ..Default::default() }).await
+    }
+
+    /// As [`Client::verify`], with a digest or your own read options.
+    pub async fn verify_with(&self, mut ask: v1::VerifyRequest) -> Result<v1::VerifyResponse, Error> {
+        ask.read = self.fresh_enough(ask.read);
+        let send = |channel, ask| async move { CryptoClient::new(channel).verify(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// The shared secret of an encapsulation, or for ECDH of the other party's public key. Version 0 is the primary one.
+    pub async fn decapsulate(
+        &self,
+        name: &str,
+        version: u32,
+        ciphertext: impl Into<Bytes>,
+    ) -> Result<v1::DecapsulateResponse, Error> {
+        let ask = v1::DecapsulateRequest {
+            name: name.into(),
+            version,
+            ciphertext: ciphertext.into(),
+            read: self.fresh_enough(None),
+        };
+        let send = |channel, ask| async move { CryptoClient::new(channel).decapsulate(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+}
+
+/// A signature in the form that JWTs have (RFC 7518 §3.4). Only those of ECDSA change. `None` if such a one is not in DER.
+pub fn jws_signature(algorithm: v1::Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
+    let width = match algorithm {
+        v1::Algorithm::EcSignP256Sha256 => 32,
+        v1::Algorithm::EcSignP384Sha384 => 48,
+        _ => return Some(signature.to_vec()),
+    };
+    let ([], sequence) = x509_parser::der_parser::parse_der(signature).ok()? else { return None };
+    let [r, s] = &sequence.as_sequence().ok()?[..] else { return None };
+    let mut fixed = Vec::with_capacity(2 * width);
+    for number in [r.as_slice().ok()?, s.as_slice().ok()?] {
+        let digits = number.strip_prefix(&[0]).unwrap_or(number);
+        fixed.extend(std::iter::repeat_n(0, width.checked_sub(digits.len())?));
+        fixed.extend_from_slice(digits);
+    }
+    Some(fixed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_numbers_of_ecdsa_get_the_width_of_the_curve() {
+        let der = [&[0x30, 38, 2, 33, 0][..], &[0xff; 32], &[2, 1, 7]].concat();
+        let convert = |der: &[u8]| jws_signature(v1::Algorithm::EcSignP256Sha256, der);
+        assert_eq!(convert(&der), Some([&[0xff; 32][..], &[0; 31], &[7]].concat()));
+        assert_eq!([convert(&der[..39]), convert(&[&der[..], &[0]].concat())], [None, None]);
+    }
+}
