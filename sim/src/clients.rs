@@ -13,10 +13,12 @@ use crate::papers::Guest;
 use crate::scene::Scene;
 use crate::test_cluster::Life;
 use claviger_core::ciphertext::{Ciphertext, CiphertextHeader, Context};
+use claviger_core::decide::UpdateKeyRequest;
 use claviger_core::decide::{IdempotencyKey, Role};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::key::{Algorithm, KeyRecord, Labels};
 use claviger_core::name::{KeyName, NodeId, RequestId};
+use claviger_core::policy::UseSet;
 use claviger_core::policy::{KeyGrant, Operation, RoleKind, RoleSet};
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{
@@ -191,7 +193,9 @@ impl Client {
         let name = self.scene.keys[key as usize].clone();
         let errand = self.errand(&self.scene.root, Operation::GetKey);
         let visited = errand.run(self.node(), move |life, ctx| {
-            Box::pin(async move { life.node.service().get_key(ctx, (name, read)).await.map(|((key, _), r)| (key, r)) })
+            Box::pin(
+                async move { life.node.service().get_key(ctx, (name, read)).await.map(|((key, _), r, _)| (key, r)) },
+            )
         });
         let visited = visited.await;
         self.asked(&visited, 0);
@@ -293,7 +297,13 @@ impl Client {
         let (key, began, read) = (kept.key, self.scene.trace.moment(), self.read_ask(stale_ms));
         let name = self.scene.keys[key as usize].clone();
         let pair = if elsewhere { Some("another context".to_owned()) } else { kept.context.clone() };
-        let req = DecryptRequest { name, ciphertext: kept.ciphertext.clone(), context: context(pair.as_deref()), read };
+        let req = DecryptRequest {
+            name,
+            version: 0,
+            ciphertext: kept.ciphertext.clone(),
+            context: context(pair.as_deref()),
+            read,
+        };
         let errand = self.errand(&self.scene.clients[self.number as usize], Operation::Decrypt);
         let visited = errand.run(node, move |life, ctx| {
             Box::pin(async move {
@@ -377,7 +387,13 @@ async fn make_change(
     let service = life.node.service();
     match req {
         Ask::Create { label } => {
-            let req = CreateRequest { name, algorithm: Algorithm::Aes256Gcm, labels: labels(label), request };
+            let req = CreateRequest {
+                name,
+                algorithm: Algorithm::Aes256Gcm,
+                labels: labels(label),
+                options: Default::default(),
+                request,
+            };
             service.create_key(ctx, req).await
         }
         Ask::Rotate => service.rotate_key(ctx, KeyRequest { name, request }).await,
@@ -385,7 +401,7 @@ async fn make_change(
         Ask::Enable => service.enable_key(ctx, KeyRequest { name, request }).await,
         Ask::Relabel { label } => {
             let labels = Some(labels(label));
-            let req = UpdateRequest { name, labels, min_decrypt: None, expected: None, request };
+            let req = UpdateRequest { name, change: UpdateKeyRequest { labels, ..Default::default() }, request };
             service.update_key(ctx, req).await
         }
         Ask::Get | Ask::Encrypt { .. } | Ask::Decrypt { .. } => unreachable!("these change nothing"),
@@ -460,7 +476,7 @@ async fn set_rights(scene: &Arc<Scene>, client: u64, granted: bool, dice: &Dice)
                 let req = DeleteRoleRequest { identity: who, expected: None, request: None };
                 return service.delete_role(ctx, req).await;
             }
-            let grant = KeyGrant { tenant: "acme".parse()?, key: None, encrypt: true, decrypt: true };
+            let grant = KeyGrant { tenant: "acme".parse()?, key: None, uses: UseSet::ciphers(true, true) };
             let role = Role { identity: who, kinds: RoleSet::of(&[RoleKind::KeyUser]), grants: vec![grant] };
             service
                 .set_role(ctx, SetRoleRequest { role, expected: None, request: None })

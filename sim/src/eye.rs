@@ -201,7 +201,7 @@ impl Eye {
     }
 
     /// The key material of a version.
-    fn material(&self, view: &LedgerView, key: &KeyRecord, version: &KeyVersion) -> Option<SecretBytes> {
+    pub fn material(&self, view: &LedgerView, key: &KeyRecord, version: &KeyVersion) -> Option<SecretBytes> {
         let ring = self.ring(view);
         let place = ring.keyring.material_record(&key.id, version.number, &version.material);
         let sealed = self.sealed_records(&ring).open(&place, &view.record(&place)?).ok()?;

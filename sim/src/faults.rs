@@ -255,6 +255,7 @@ impl Blow {
         let ms = self.dice.spread(1_000, 900_000) as i64;
         let ms = if self.dice.once_in(2) { -ms } else { ms };
         self.scene.trace.tell(life.id.0, &format!("its calendar jumps by {ms} ms"));
+        self.scene.invariants.lifecycle.clock_is_wrong(life.id);
         life.clock.jump_ms(ms);
     }
 

@@ -35,6 +35,9 @@ pub fn breaks(mutant: Mutant) -> Invariant {
         Mutant::SignatureNotVerified | Mutant::SupersededStillSigns => Invariant::Forged,
         Mutant::NonceRepeated => Invariant::Nonces,
         Mutant::StreamEndNotFlagged | Mutant::BadItemSpoils => Invariant::Ciphertexts,
+        Mutant::RotatedTwice => Invariant::RotatedOnce,
+        Mutant::DestroyedStillOpens => Invariant::Destroyed,
+        Mutant::DestroyedByOneClock => Invariant::NotEarly,
         Mutant::RecordInClear => Invariant::Clear,
     }
 }
@@ -47,6 +50,7 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::CheckpointNotCompared => has(&[Kind::Stray]),
         Mutant::MarkNotRead | Mutant::HandshakeSkipped => has(&[Kind::OldDisk, Kind::Wipe]),
         Mutant::SnapshotNotSynced => has(&[Kind::SnapshotBlows]),
+        Mutant::DestroyedByOneClock => has(&[Kind::ClockJump]),
         _ => true,
     }
 }

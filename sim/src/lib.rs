@@ -16,6 +16,7 @@ pub mod history;
 pub mod hsm;
 pub mod hunt;
 pub mod invariants;
+pub mod key_lifecycle;
 mod last_file;
 pub mod network;
 pub mod papers;

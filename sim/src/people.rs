@@ -15,6 +15,7 @@ use claviger_core::custody::share::Share;
 use claviger_core::drbg::{Drbg, Fresh};
 use claviger_core::error::{Error, InternalError, InvalidRequest};
 use claviger_core::name::{Identity, Lineage, NodeId};
+use claviger_core::policy::UseSet;
 use claviger_core::policy::{GrantRecord, KeyGrant, Operation};
 use claviger_core::time::UnixMs;
 use claviger_ledger::LedgerView;
@@ -40,7 +41,7 @@ pub async fn found(scene: &Arc<Scene>) -> bool {
 }
 
 fn init_request(scene: &Scene) -> InitRequest {
-    let grant = KeyGrant { tenant: "acme".parse().expect("a name"), key: None, encrypt: true, decrypt: true };
+    let grant = KeyGrant { tenant: "acme".parse().expect("a name"), key: None, uses: UseSet::ciphers(true, true) };
     let mut grants: Vec<GrantRecord> = scene
         .clients
         .iter()

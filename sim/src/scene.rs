@@ -8,6 +8,7 @@ use crate::invariants::audit::Audit;
 use crate::invariants::ciphertexts::Ciphertexts;
 use crate::invariants::clear::Clear;
 use crate::invariants::forged::Forged;
+use crate::invariants::lifecycle::Lifecycle;
 use crate::invariants::linearizable::Linearizable;
 use crate::invariants::nonces::Nonces;
 use crate::invariants::once::Once;
@@ -44,6 +45,7 @@ pub struct Invariants {
     pub clear: Clear,
     /// What a stranger made up.
     pub forged: Forged,
+    pub lifecycle: Lifecycle,
     /// One register a key.
     pub linearizable: Linearizable,
     /// Salts and nonces.
@@ -79,6 +81,7 @@ impl Invariants {
             audit: Arc::new(Audit::new(board.clone())),
             ciphertexts: Ciphertexts::new(board.clone()),
             clear: Clear::new(board.clone()),
+            lifecycle: Lifecycle::new(board.clone()),
             forged: Forged::new(board.clone()),
             linearizable: Linearizable::new(board.clone()),
             nonces: Nonces::new(board.clone()),

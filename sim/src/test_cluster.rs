@@ -470,6 +470,7 @@ impl TestCluster {
             request_wait: self.plan.request_wait,
             leader_wait: self.plan.request_wait,
             feature_level: FeatureLevel::SUPPORTED,
+            period_min: crate::key_lifecycle::WALK_EVERY,
             ticket: ticket.and_then(|text| Ticket::from_text(text).ok()),
         }
     }

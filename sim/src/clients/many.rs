@@ -385,7 +385,7 @@ impl Item {
             Want::Decrypt { kept, elsewhere: true } => (kept.ciphertext.clone(), Some("another context")),
             Want::Encrypt { .. } | Want::ReEncrypt { .. } | Want::Bad { .. } => (vec![7; 200], None),
         };
-        DecryptRequest { name: self.name.clone(), ciphertext, context: context(pair), read: self.read }
+        DecryptRequest { name: self.name.clone(), ciphertext, version: 0, context: context(pair), read: self.read }
     }
 
     fn re_encrypt_ask(&self) -> ReEncryptRequest {
@@ -394,7 +394,7 @@ impl Item {
             Want::Encrypt { .. } | Want::Decrypt { .. } | Want::Bad { .. } => (vec![7; 200], None, None),
         };
         let (name, context, new_context) = (self.name.clone(), context(old), Some(context(new)));
-        ReEncryptRequest { name, ciphertext, context, destination: None, new_context, read: self.read }
+        ReEncryptRequest { name, ciphertext, version: 0, context, destination: None, new_context, read: self.read }
     }
 
     fn stream_ask(&self) -> PipelineRequest {

@@ -159,7 +159,7 @@ pub(crate) mod stories {
     /// An enabled key with so many versions.
     pub(crate) fn record(key: u8, primary: u32, label: u32) -> KeyRecord {
         let material = |number: u32| MaterialId([key, number as u8, 0, 0, 0, 0, 0, 7]);
-        let version = |number| KeyVersion { number, material: material(number), created: UnixMs(1) };
+        let version = |number| KeyVersion::new(number, material(number), UnixMs(1));
         KeyRecord {
             id: KeyId([key; 16]),
             name: format!("tenants/t/keys/k{key}").parse().unwrap(),
@@ -171,6 +171,7 @@ pub(crate) mod stories {
             labels: Labels::from([("n".parse().unwrap(), label.to_string().parse().unwrap())]),
             created: UnixMs(1),
             updated: UnixMs(1),
+            policy: Default::default(),
         }
     }
 

@@ -5,6 +5,7 @@ pub mod audit;
 pub mod ciphertexts;
 pub mod clear;
 pub mod forged;
+pub mod lifecycle;
 pub mod linearizable;
 pub mod nonces;
 pub mod once;
@@ -64,6 +65,12 @@ pub enum Invariant {
     MemberList,
     /// What waits for approvals is carried out once enough custodians have given theirs.
     Approved,
+    /// A key is rotated at most once in each period.
+    RotatedOnce,
+    /// A destroyed version has no material, and never opens again.
+    Destroyed,
+    /// No version is destroyed before its waiting period has passed.
+    NotEarly,
     /// Time never goes back.
     Time,
     /// When faults end for a quorum the cluster answers again, in bounded time.
@@ -74,7 +81,7 @@ pub enum Invariant {
 
 impl Invariant {
     /// All of them.
-    pub const ALL: [Invariant; 20] = [
+    pub const ALL: [Invariant; 23] = [
         Invariant::Survives,
         Invariant::Linearizable,
         Invariant::Versions,
@@ -92,6 +99,9 @@ impl Invariant {
         Invariant::Audit,
         Invariant::MemberList,
         Invariant::Approved,
+        Invariant::RotatedOnce,
+        Invariant::Destroyed,
+        Invariant::NotEarly,
         Invariant::Time,
         Invariant::Liveness,
         Invariant::Sound,
@@ -118,6 +128,9 @@ impl fmt::Display for Invariant {
             Invariant::Audit => "audit",
             Invariant::MemberList => "roster",
             Invariant::Approved => "approved",
+            Invariant::RotatedOnce => "rotated-once",
+            Invariant::Destroyed => "destroyed",
+            Invariant::NotEarly => "not-early",
             Invariant::Time => "time",
             Invariant::Liveness => "liveness",
             Invariant::Sound => "sound",

@@ -36,7 +36,15 @@ mod tests {
 
     fn header(salt: u8, nonce: u8) -> CiphertextHeader {
         let (key, material) = (KeyId([1; 16]), MaterialId([2; 8]));
-        CiphertextHeader { key, version: 1, material, salt: [salt; 32], nonce: [nonce; 12], commitment: [0; 32] }
+        CiphertextHeader {
+            format: 1,
+            key,
+            version: 1,
+            material,
+            salt: [salt; 32],
+            nonce: [nonce; 12],
+            commitment: [0; 32],
+        }
     }
 
     #[test]

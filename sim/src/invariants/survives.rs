@@ -56,7 +56,7 @@ mod tests {
     use std::time::Duration;
 
     fn key(versions: u32) -> KeyRecord {
-        let version = |number| KeyVersion { number, material: MaterialId([number as u8; 8]), created: UnixMs(1) };
+        let version = |number| KeyVersion::new(number, MaterialId([number as u8; 8]), UnixMs(1));
         KeyRecord {
             id: KeyId([7; 16]),
             name: "tenants/acme/keys/a".parse().expect("a good name"),
@@ -68,6 +68,7 @@ mod tests {
             labels: Labels::new(),
             created: UnixMs(1),
             updated: UnixMs(1),
+            policy: Default::default(),
         }
     }
 
