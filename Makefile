@@ -148,9 +148,14 @@ powercut: setup ## The power goes under three real nodes, again and again (root;
 BENCH_PROGRAMS = cargo build --workspace --release $(foreach program,clavigerd claviger claviger-ceiling bench,--bin $(program))
 
 .PHONY: bench
-bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, ten minutes (ONLY=calls|bulk|writes|failover|growth)
+bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, ten minutes (ONLY=calls|bulk|algorithms|file|writes|failover|growth)
 	$(BENCH_PROGRAMS)
 	PATH="$(TARGET)/tools:$$PATH" $(TARGET)/release/bench --out $(TARGET)/bench.json $(if $(ONLY),--only $(ONLY))
+
+.PHONY: bench-scale
+bench-scale: setup ## A node with 100,000 and with a million keys, against one with 100: cost, memory, time to open
+	$(BENCH_PROGRAMS)
+	$(TARGET)/release/bench --out $(TARGET)/bench-scale.json --only growth --keys 100,100000,1000000 --rounds 9
 
 .PHONY: bench-region
 bench-region: setup ## A second region 0, 20 and 80 ms away: lag, catching up, switches, writes; and a restore of 100,000 keys

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, ReadBuf};
 
 /// Bytes of the longest plaintext of a message, and of a chunk of a file.
-const CHUNK_BYTES: usize = 65_536;
+pub(super) const CHUNK_BYTES: usize = 65_536;
 /// Messages under way.
 const IN_FLIGHT: usize = 16;
 
@@ -38,18 +38,20 @@ pub async fn cases(cluster: &Cluster, lasts: Duration) -> Result<Vec<Case>> {
     ])
 }
 
-/// Seals in place, again and again, on this thread.
-fn alone(lasts: Duration) -> Result<Sample> {
-    let key = AeadKey::new(&Secret32::copy_from(&[7; 32]).about("32 bytes")?);
-    let (mut chunk, mut latencies) = (vec![7; CHUNK_BYTES], Vec::new());
-    let (began_us, started) = (time_us(ClockId::ThreadCPUTime), Instant::now());
+/// Seals in place, again and again.
+pub(super) fn alone(lasts: Duration) -> Result<Sample> {
+    let (key, mut chunk) = (AeadKey::new(&Secret32::copy_from(&[7; 32]).about("32 bytes")?), vec![7; CHUNK_BYTES]);
+    Ok(on_this_thread(lasts, || key.seal_in_place(&[0; 12], &[], &mut chunk)))
+}
+
+pub(super) fn on_this_thread<T>(lasts: Duration, mut work: impl FnMut() -> T) -> Sample {
+    let (began_us, started, mut latencies) = (time_us(ClockId::ThreadCPUTime), Instant::now(), Vec::new());
     while started.elapsed() < lasts {
-        let (mut nonce, asked) = ([0; 12], Instant::now());
-        nonce[..8].copy_from_slice(&latencies.len().to_be_bytes());
-        black_box(key.seal_in_place(&nonce, &[], &mut chunk));
+        let asked = Instant::now();
+        black_box(work());
         latencies.push(asked.elapsed());
     }
-    Ok(sample(latencies, started.elapsed(), &[time_us(ClockId::ThreadCPUTime) - began_us]))
+    sample(latencies, started.elapsed(), &[time_us(ClockId::ThreadCPUTime) - began_us])
 }
 
 /// Processor time so far, in microseconds.

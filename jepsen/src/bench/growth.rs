@@ -1,77 +1,97 @@
 //! What many keys cost: memory for each, the time from unsealing to the first answer, that which another root key takes, and
 //! whether calls become slower.
 
-use super::Plan;
-use super::meter::{Sample, median, resident_bytes};
+use super::meter::{cpu_us, resident_bytes};
 use super::table::Results;
 use super::target::Target;
+use super::{Case, Plan, in_turns};
 use crate::cluster::{Cluster, SETTLED_WITHIN, THRESHOLD};
 use crate::error::{About, HarnessError, Result};
 use crate::load::client;
+use crate::metrics::metric;
 use crate::node::READY_WITHIN;
 use crate::process::LOOK_EVERY;
 use crate::stage::encrypt;
 use claviger_client::v1;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Creations under way while keys are made.
 const MAKERS: u64 = 256;
 /// Encryptions under way.
 const IN_FLIGHT: usize = 16;
 
-/// What was seen at one number of keys.
-struct Look {
-    keys: u64,
-    encrypt: Sample,
-    resident_bytes: u64,
-    opened_ms: f64,
-    turned_ms: f64,
-}
+/// Longest that a node may take to store the first use of all keys.
+const STORED_WITHIN: Duration = Duration::from_secs(600);
 
-/// Makes keys, and looks at each step.
+/// One node keeps the first number of keys. Another grows step by step, and is measured in turns with it.
 pub async fn keys(plan: &Plan, results: &mut Results) -> Result<()> {
-    let mut cluster = Cluster::start_open(1, "growth").await?;
-    let (mut made, mut looks) = (0, Vec::new());
-    for &keys in &plan.keys {
-        make(&cluster, made, keys).await?;
+    let (&few, steps) = plan.keys.split_first().about("no numbers of keys")?;
+    let (mut small, mut large) = (one_node(plan, "few").await?, one_node(plan, "growth").await?);
+    make(&small, 0, few).await?;
+    restart_and_use(&mut small, few, results).await?;
+    let (mut made, mut worst) = (0, [0.0_f64; 2]);
+    for &keys in steps {
+        make(&large, made, keys).await?;
         made = keys;
-        looks.push(look(&mut cluster, plan, keys).await?);
+        restart_and_use(&mut large, keys, results).await?;
+        let names = [
+            format!("encrypt 32 B, {few} keys beside {keys}, {IN_FLIGHT}"),
+            format!("encrypt 32 B, {keys} keys, {IN_FLIGHT}"),
+        ];
+        in_turns(
+            plan,
+            vec![at_random(&small, plan, few, &names[0]).await?, at_random(&large, plan, keys, &names[1]).await?],
+            results,
+        )
+        .await?;
+        let [Some(with_few), Some(with_many)] = names.map(|name| results.sample(&name).copied()) else { continue };
+        worst = [worst[0].max(with_many.cpu_us / with_few.cpu_us), worst[1].max(with_many.p99_us / with_few.p99_us)];
     }
-    for look in &looks {
-        tell(look, &looks[0], results);
-    }
+    // Last, because the node encrypts all records again afterwards.
+    let began = Instant::now();
+    client(&large, &large.administrator)?.rotate_root().await?;
+    results.figure(format!("{made} keys: another root key"), began.elapsed().as_secs_f64() * 1e3, "ms");
+    results.ratio("many_keys_cpu_vs_few", Some(worst[0]), Some(1.0), 1.2, 1.5);
+    results.ratio("many_keys_p99_vs_few", Some(worst[1]), Some(1.0), 1.2, 2.0);
     Ok(())
 }
 
-/// Calls before the node starts again, so that memory afterwards is of keys and not of what calls left behind.
-async fn look(cluster: &mut Cluster, plan: &Plan, keys: u64) -> Result<Look> {
-    let mut samples = Vec::new();
-    for _ in 0..plan.rounds {
-        samples.push(encrypt_all_over(cluster, plan, keys).await?);
-    }
-    cluster.node_mut(1)?.stop(READY_WITHIN)?;
-    cluster.restart(1).await?;
-    let opened_ms = opened_ms(cluster, 1).await?;
-    let resident_bytes = resident_bytes(cluster.node(1)?.pid().about("a process")?)?;
-    let (client, began) = (client(cluster, &cluster.administrator)?, Instant::now());
-    client.rotate_root().await?;
-    let turned_ms = began.elapsed().as_secs_f64() * 1e3;
-    Ok(Look { keys, encrypt: median(&samples), resident_bytes, opened_ms, turned_ms })
+async fn one_node(plan: &Plan, purpose: &str) -> Result<Cluster> {
+    Cluster::start_open_with(1, purpose, &[("CLAVIGERD_LIMITS_THREADS", &plan.threads.to_string())]).await
 }
 
-fn tell(look: &Look, first: &Look, results: &mut Results) {
-    let Look { keys, encrypt, resident_bytes, opened_ms, turned_ms } = look;
-    results.add(&format!("encrypt 32 B, one node of {keys} keys, {IN_FLIGHT}"), *encrypt);
-    results.figure(format!("{keys} keys: resident"), *resident_bytes as f64 / f64::from(1 << 20), "MiB");
-    results.figure(format!("{keys} keys: from the last share to the first answer"), *opened_ms, "ms");
-    results.figure(format!("{keys} keys: another root key"), *turned_ms, "ms");
-    if *keys > first.keys {
-        let more = resident_bytes.saturating_sub(first.resident_bytes) as f64 / (keys - first.keys) as f64;
-        results.figure(format!("{keys} keys: resident, for each more"), more, "bytes");
-        let slower = encrypt.p99_us / first.encrypt.p99_us;
-        results.figure(format!("{keys} keys: p99 of encrypt, of that with {}", first.keys), slower, "times");
+/// Restarts the node, so that its memory is that of its keys. Then uses each key once, and waits until that is stored.
+async fn restart_and_use(cluster: &mut Cluster, keys: u64, results: &mut Results) -> Result<()> {
+    let mut figure = |what: &str, value, unit| results.figure(format!("{keys} keys: {what}"), value, unit);
+    cluster.upgraded().await?;
+    cluster.node_mut(1)?.stop(READY_WITHIN)?;
+    let began = Instant::now();
+    cluster.node_mut(1)?.ready_within = STORED_WITHIN;
+    cluster.restart(1).await?;
+    figure("from the start until it takes shares", began.elapsed().as_secs_f64(), "s");
+    figure("from the last share to the first answer", opened_ms(cluster, 1).await?, "ms");
+    let pid = cluster.node(1)?.pid().about("a process")?;
+    let resident_mib = || resident_bytes(pid).map(|bytes| bytes as f64 / f64::from(1 << 20));
+    figure("resident", resident_mib()?, "MiB");
+    let (user, before_us) = (client(cluster, &cluster.service)?, cpu_us(pid)?);
+    for first in (0..keys).step_by(100) {
+        let batch = user.encrypt_batch((first..keys.min(first + 100)).map(request).collect()).await?;
+        batch.into_iter().try_for_each(|item| item.map(drop))?;
     }
+    let began = Instant::now();
+    while metric(cluster, 1, "claviger_keys_last_use_waiting")? != Some(0.0) {
+        (began.elapsed() < STORED_WITHIN).then_some(()).about("last uses are not stored")?;
+        tokio::time::sleep(10 * LOOK_EVERY).await;
+    }
+    figure("processor time of a key's first use", (cpu_us(pid)? - before_us) as f64 / keys as f64, "us");
+    figure("resident with all keys in use", resident_mib()?, "MiB");
+    Ok(())
+}
+
+fn request(key: u64) -> v1::EncryptRequest {
+    v1::EncryptRequest { name: name(key), plaintext: vec![7; 32].into(), ..Default::default() }
 }
 
 /// The key of that number.
@@ -99,19 +119,12 @@ pub(super) async fn make(cluster: &Cluster, from: u64, to: u64) -> Result<()> {
     Ok(())
 }
 
-/// Encryptions with keys all over the place.
-async fn encrypt_all_over(cluster: &Cluster, plan: &Plan, keys: u64) -> Result<Sample> {
+async fn at_random(cluster: &Cluster, plan: &Plan, keys: u64, name: &str) -> Result<Case> {
     let target = Target::node(cluster, 1, &cluster.service, plan.calls_last).await?;
-    let case = target.case("all over", IN_FLIGHT, move |channel, n| {
-        // A step that has no divisor with the number of keys: each is met as often.
-        let at = n.wrapping_mul(104_729) % keys;
-        async move {
-            let ask = v1::EncryptRequest { name: name(at), plaintext: vec![7; 32].into(), ..Default::default() };
-            v1::crypto_client::CryptoClient::new(channel).encrypt(ask).await?;
-            Ok(())
-        }
-    });
-    (case.run)().await
+    Ok(target.case(name, IN_FLIGHT, move |channel, _| async move {
+        v1::crypto_client::CryptoClient::new(channel).encrypt(request(RandomState::new().hash_one(()) % keys)).await?;
+        Ok(())
+    }))
 }
 
 /// Opens a node, and asks it until it answers: milliseconds from when the last share was offered.

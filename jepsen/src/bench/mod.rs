@@ -1,11 +1,13 @@
 //! `make bench`: what operations cost, against a ceiling or a peer in the same run. Ratios are what counts: every pair is
 //! measured in turns, five times, and the medians are compared. Beside each rate stands the servers' own processor time.
 
+pub mod algorithms;
 pub mod bulk;
 pub mod calls;
 pub mod ceiling;
 pub mod etcd;
 pub mod failover;
+pub mod file;
 pub mod growth;
 pub mod meter;
 pub mod regions;
@@ -34,6 +36,10 @@ pub enum Part {
     Calls,
     /// The longest message, and whole files, against the cipher alone.
     Bulk,
+    /// Signatures, RSA and key agreement, against the library alone.
+    Algorithms,
+    /// `claviger encrypt` of a large file, against `cp` and the cipher alone.
+    File,
     /// Durable writes, against etcd's.
     Writes,
     /// Leaders killed, against etcd's.
@@ -114,6 +120,14 @@ pub async fn run(plan: &Plan, results: &mut Results) -> Result<()> {
             say(format_args!("bench: long messages and files, in turns with the cipher alone"));
             in_turns(plan, bulk::cases(&cluster, plan.calls_last).await?, results).await?;
             bulk::speeds(results);
+        }
+        if has(Part::Algorithms) {
+            say(format_args!("bench: other algorithms, in turns with the library alone"));
+            in_turns(plan, algorithms::cases(&cluster, plan.calls_last / 2).await?, results).await?;
+        }
+        if has(Part::File) {
+            say(format_args!("bench: a large file, in turns with cp"));
+            file::against_cp(plan, &cluster, results)?;
         }
         against_etcd(plan, &mut cluster, results).await?;
     }
