@@ -81,7 +81,16 @@ impl Cluster {
 
     /// Started, founded, opened, with roles: ready for callers.
     pub async fn start_open(count: u64, purpose: &str) -> Result<Cluster> {
-        let cluster = Cluster::start(count, purpose).await?;
+        Cluster::start_open_with(count, purpose, &[]).await
+    }
+
+    /// The same, with these variables for every node.
+    pub async fn start_open_with(count: u64, purpose: &str, variables: &[(&str, &str)]) -> Result<Cluster> {
+        let mut cluster = Cluster::prepare(count, purpose)?;
+        for node in &mut cluster.nodes {
+            node.environment.extend(variables.iter().map(|(name, value)| (name.to_string(), value.to_string())));
+        }
+        cluster.start_nodes().await?;
         cluster.init()?;
         cluster.open().await?;
         cluster.give_roles().await?;
@@ -198,7 +207,7 @@ impl Cluster {
 
     /// Gives everybody their roles, through whichever node is asked first.
     pub async fn give_roles(&self) -> Result<()> {
-        let all = KeyGrant { key: "tenants/default/keys/*".into(), encrypt: true, decrypt: true };
+        let all = KeyGrant { key: "tenants/default/keys/*".into(), encrypt: true, decrypt: true, ..Default::default() };
         let roles = [
             (uri("operator", "olga"), RoleKind::Operator, vec![]),
             (uri("operator", "audit"), RoleKind::Auditor, vec![]),

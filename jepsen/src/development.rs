@@ -14,8 +14,13 @@ pub const READY_WITHIN: Duration = Duration::from_secs(30);
 
 /// Starts `clavigerd dev` on a free port.
 pub fn start(folder: &Folder, data: &Path) -> Result<Process> {
+    start_with(folder, data, &[])
+}
+
+/// The same with further options.
+pub fn start_with(folder: &Folder, data: &Path, options: &[&str]) -> Result<Process> {
     let mut command = Command::new(binary("clavigerd")?);
-    command.arg("dev").arg("--data").arg(data).arg("--listen").arg(ports::free()?.to_string());
+    command.arg("dev").args(options).arg("--data").arg(data).arg("--listen").arg(ports::free()?.to_string());
     Process::start(folder, "dev", &mut command)
 }
 

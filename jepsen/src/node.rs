@@ -88,6 +88,8 @@ pub struct Node {
     pub settings: Settings,
     /// The environment that it is started with, beside ours: for faults.
     pub environment: Vec<(String, String)>,
+    /// Longest time from its start to its first answer.
+    pub ready_within: Duration,
     /// The binary that it runs: `clavigerd`, but where a test wants to see a worse one found out.
     pub program: String,
     /// A ticket that it is started with.
@@ -101,7 +103,8 @@ impl Node {
     pub fn new(home: PathBuf, settings: Settings) -> Result<Node> {
         std::fs::create_dir_all(&home).about(home.display())?;
         let (environment, program) = (Vec::new(), "clavigerd".into());
-        let node = Node { settings, environment, program, ticket: None, home, process: None };
+        let node =
+            Node { settings, environment, program, ticket: None, ready_within: READY_WITHIN, home, process: None };
         node.write_config()?;
         Ok(node)
     }
@@ -206,7 +209,7 @@ impl Node {
         let started = Instant::now();
         loop {
             let answer = self.seal_status(&ca.cert(), who).await;
-            if answer.is_ok() || started.elapsed() > READY_WITHIN {
+            if answer.is_ok() || started.elapsed() > self.ready_within {
                 return answer.about(format!("node {} does not answer; its log: {}", self.id(), self.log()?));
             }
             if self.has_ended()? {

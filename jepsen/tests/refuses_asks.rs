@@ -32,7 +32,7 @@ fn encrypting(plaintext: &[u8], context: Vec<ContextPair>) -> EncryptRequest {
 }
 
 fn decrypting(ciphertext: &[u8], context: Vec<ContextPair>) -> DecryptRequest {
-    DecryptRequest { name: KEY.into(), ciphertext: ciphertext.to_vec().into(), context, read: None }
+    DecryptRequest { name: KEY.into(), ciphertext: ciphertext.to_vec().into(), context, ..Default::default() }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/tour.md`, `docs/migrating.md` and `docs/audit.md` as they stand there.
+//! Runs the commands of `docs/tour.md`, `docs/keys-tour.md`, `docs/migrating.md` and `docs/audit.md` as they stand there.
 
 use claviger_jepsen::folder::Folder;
 use claviger_jepsen::ports;
@@ -29,6 +29,14 @@ fn followed(page: &Path) -> String {
 fn the_tour_works_as_written() {
     let said = followed(&Path::new(DOCS).join("tour.md"));
     for line in ["claviger operator init", "claviger custodian offer", "claviger audit tail"] {
+        assert!(said.contains(line), "the tour did not run {line:?}");
+    }
+}
+
+#[test]
+fn the_tour_of_keys_works_as_written() {
+    let said = followed(&Path::new(DOCS).join("keys-tour.md"));
+    for line in ["openssl dgst", "claviger key restore", "claviger key import", "claviger key export"] {
         assert!(said.contains(line), "the tour did not run {line:?}");
     }
 }
