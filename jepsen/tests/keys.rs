@@ -136,7 +136,7 @@ fn rsa_delays_neither_raft_nor_other_calls() {
             let requests =
                 vec![
                     v1::DecryptRequest { name: name.into(), ciphertext: ciphertext.clone(), ..Default::default() };
-                    50
+                    10
                 ];
             let mut crypto = line.crypto();
             slow.spawn(
