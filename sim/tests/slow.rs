@@ -175,13 +175,23 @@ fn a_far_node_that_is_cut_off_every_other_minute_catches_up_each_time_and_delays
 }
 
 #[test]
+fn a_far_node_that_was_cut_off_for_half_an_hour_catches_up_by_a_snapshot() {
+    catches_up_after(Duration::from_secs(1_800));
+}
+
+#[test]
+#[ignore = "takes minutes"]
 fn a_far_node_that_was_cut_off_for_a_day_catches_up_by_a_snapshot() {
+    catches_up_after(Duration::from_secs(86_400));
+}
+
+fn catches_up_after(absence: Duration) {
     simulate(async {
         let (cluster, far) = with_a_far_node(5).await;
         cut_off(&cluster, far);
-        for hour in 1..=24 {
-            write(&cluster, hour, 1).await;
-            tokio::time::sleep(Duration::from_secs(3_600)).await;
+        for number in 1..=24 {
+            write(&cluster, number, 1).await;
+            tokio::time::sleep(absence / 24).await;
         }
         cluster.hub.mend();
         until_it_has(&cluster, far, 24).await;
