@@ -37,6 +37,9 @@ dated!(CreateKeyResponse, GetKeyResponse, ListKeysResponse, UpdateKeyResponse, E
 dated!(RotateKeyResponse, EncryptResponse, DecryptResponse, InitializeResponse, SealAllResponse);
 dated!(ReEncryptResponse, BatchEncryptResponse, BatchDecryptResponse, BatchReEncryptResponse);
 dated!(GenerateDataKeyResponse, GenerateMessageKeyResponse, OpenMessageKeyResponse);
+dated!(CreateObjectResponse, RegisterObjectResponse, UpdateObjectResponse, ActivateObjectResponse);
+dated!(RevokeObjectResponse, DestroyObjectResponse, GetObjectResponse, ListObjectsResponse);
+dated!(ExportObjectResponse, EncryptRawResponse, DecryptRawResponse, MacRawResponse);
 dated!(SignResponse, VerifyResponse, DecapsulateResponse, GetPublicKeyResponse, GetTenantResponse);
 dated!(EnableKeyVersionResponse, DisableKeyVersionResponse, DestroyKeyVersionResponse, RestoreKeyVersionResponse);
 dated!(ImportKeyResponse, ExportKeyVersionResponse, UpdateTenantResponse);

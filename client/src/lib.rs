@@ -40,6 +40,7 @@ mod dated;
 mod details;
 mod error;
 mod keys;
+mod objects;
 mod own_certificate;
 mod pem_file;
 mod pipeline;

@@ -116,6 +116,18 @@ tests:
         eval_time: 80m
         exp_samples: []
 
+  - name: a burst of exports fires, and a steady flow does not
+    interval: 5m
+    input_series:
+      - { series: 'claviger_objects_exported_total{job="claviger", cluster="acme"}', values: "0+0x48 500+0x12" }
+      - { series: 'claviger_objects_exported_total{job="claviger", cluster="busy"}', values: "0+5000x60" }
+    promql_expr_test:
+      - expr: ALERTS{alertname="ClavigerManyObjectsExported"}
+        eval_time: 270m
+        exp_samples:
+          - labels: ALERTS{alertname="ClavigerManyObjectsExported", alertstate="firing", severity="warning", job="claviger", cluster="acme"}
+            value: 1
+
   - name: an older barrier term that stays is told, and not one that records follow
     interval: 1m
     input_series:

@@ -164,6 +164,19 @@ groups:
             `claviger audit search --refused` names the caller and the key. `claviger key restore` brings the version
             back until its wait ends.
 
+      # Some products fetch a key for each file, so only a rise counts: ten times the hourly average of the day before.
+      - alert: ClavigerManyObjectsExported
+        expr: >-
+          sum by (job, cluster) (increase(claviger_objects_exported_total[1h]))
+          > 100 + 10 * sum by (job, cluster) (increase(claviger_objects_exported_total[1d] offset 1h)) / 24
+        labels:
+          severity: warning
+        annotations:
+          summary: "Callers of Claviger cluster {{ $labels.cluster }} fetch far more raw keys than usual"
+          description: >-
+            `claviger audit search --operation ExportObject --since 1h` names them. A database that restarts does this too.
+            Otherwise lock the caller out with `claviger role deny`, and replace the keys that it has fetched.
+
       - alert: ClavigerOldTermStays
         expr: max by (job, cluster) (claviger_barrier_terms) > 1
         for: 6h

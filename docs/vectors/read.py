@@ -309,13 +309,27 @@ class Keys:
         tenant = mac(self.index, b"claviger/v1/tenant-tag\0", ctx(lp(key["tenant"].encode())))[:16]
         fields = ctx(u8(MATERIAL), lp(b""), key["id"], u32(version), material)
         place = u8(MATERIAL) + NO_TENANT + mac(self.index, b"claviger/v1/record-tag\0", fields)
-        sealed, bucket = self.open_record(place), int.from_bytes(material[:2], "big") >> 4
-        epoch = int.from_bytes(self.buckets[2:6], "big")
-        wrapped = self.buckets[6 + 80 * bucket :][:80]
-        wrapping = su_open(self.epochs[epoch], "claviger/v1/bucket", ctx(self.lineage, u32(epoch), u16(bucket)), wrapped)
+        sealed, wrapping = self.open_record(place), self.bucket_key(material)
         kind = u8(key["algorithm"]), u32(12), u8(key["exportable"]), u8(key["origins"][version])
         context = ctx(tenant, key["id"], u32(version), material, *kind)
         return su_open(wrapping, "claviger/v1/material", context, sealed[2:]), tenant
+
+    def bucket_key(self, chosen_by):
+        bucket, epoch = int.from_bytes(chosen_by[:2], "big") >> 4, int.from_bytes(self.buckets[2:6], "big")
+        wrapped = self.buckets[6 + 80 * bucket :][:80]
+        return su_open(self.epochs[epoch], "claviger/v1/bucket", ctx(self.lineage, u32(epoch), u16(bucket)), wrapped)
+
+    def object(self, name):
+        """The material of tenants/TENANT/objects/ID."""
+        _, tenant, _, id = name.split("/")
+        tenant, id = lp(tenant.encode()), bytes.fromhex(id)
+        tag = lambda part: mac(self.index, b"claviger/v1/record-tag\0", ctx(u8(MATERIAL), tenant, u8(part), id))
+        place = u8(MATERIAL) + mac(self.index, b"claviger/v1/tenant-tag\0", ctx(tenant))[:16] + tag(3)
+        record = Reader(self.open_record(place))
+        record.format(1)
+        assert record.raw(len(tenant) + 16) == tenant + id
+        context = ctx(sha256(name.encode() + record.raw(14) + lp(record.lp())))
+        return su_open(self.bucket_key(id), "claviger/v1/material", context, self.open_record(u8(MATERIAL) + NO_TENANT + tag(4)))
 
     def decrypt(self, data, pairs):
         """Section 9."""
@@ -390,6 +404,7 @@ def main():
     words.add_argument("--key-file", type=Path, help="the file of a static slot")
     words.add_argument("--decrypt", type=Path, metavar="FILE")
     words.add_argument("--context", action="append", default=[], metavar="NAME=VALUE")
+    words.add_argument("--object", metavar="NAME", help="writes the material of tenants/TENANT/objects/ID")
     words.add_argument("--audit", nargs="+", type=Path, metavar="FILE", help="all files of one node's audit log, in order")
     asked = words.parse_args()
     if asked.share:
@@ -402,6 +417,8 @@ def main():
     if asked.decrypt:
         pairs = [pair.split("=", 1) for pair in asked.context]
         sys.stdout.buffer.write(keys.decrypt(asked.decrypt.read_bytes(), pairs))
+    elif asked.object:
+        sys.stdout.buffer.write(keys.object(asked.object))
     elif asked.audit:
         for record in verify_audit(asked.audit, keys):
             print(*record)

@@ -19,6 +19,7 @@ pub mod invariants;
 pub mod key_lifecycle;
 mod last_file;
 pub mod network;
+pub mod objects;
 pub mod papers;
 pub mod people;
 pub mod plan;

@@ -13,6 +13,7 @@ use crate::invariants::{Board, Broken, Invariant};
 use crate::key_lifecycle::rotate_and_destroy;
 use crate::last_file::{keep_one, nothing_else_is_left};
 use crate::network::{Hub, Weather};
+use crate::objects::register_and_destroy;
 use crate::papers::Guest;
 use crate::people::{custody, found};
 use crate::plan::Plan;
@@ -267,6 +268,7 @@ impl Stage {
         busy.push(tokio::spawn(keep_one(scene.clone())));
         busy.push(tokio::spawn(turn_root(scene.clone())));
         busy.push(tokio::spawn(rotate_and_destroy(scene.clone())));
+        busy.push(tokio::spawn(register_and_destroy(scene.clone())));
         busy.push(tokio::spawn(deal_anew(scene.clone())));
         busy.push(tokio::spawn(show_shares(scene.clone())));
         busy.push(tokio::spawn(wait_for_leave(scene.clone())));

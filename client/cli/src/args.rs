@@ -1,7 +1,7 @@
 //! The command line as a whole: the options that every verb takes, and the list of verbs.
 
 use crate::{
-    about, approval, audit, cert, crypt, custodian, datakey, inspect, key, offline, operator, output::Format,
+    about, approval, audit, cert, crypt, custodian, datakey, inspect, key, object, offline, operator, output::Format,
     reencrypt, role, sign, tenant, whoami,
 };
 use clap::{Args, Parser, Subcommand};
@@ -119,6 +119,9 @@ pub enum Verb {
     /// Set the defaults for a tenant's keys, and its quota.
     #[command(subcommand, after_help = tenant::EXAMPLES)]
     Tenant(tenant::Verb),
+    /// List, create and destroy the raw keys of KMIP clients.
+    #[command(subcommand, after_help = object::EXAMPLES)]
+    Object(object::Verb),
     /// Print random bytes.
     #[command(after_help = datakey::RANDOM_EXAMPLES)]
     Random(datakey::Random),
@@ -232,7 +235,9 @@ mod tests {
             "REQUEST",
             "OPERATION",
             "PUBLIC_KEY",
+            "BOOL",
             "TENANT",
+            "TENANT=RIGHTS",
             "ALGORITHM",
         ];
         each(&Cli::command(), "", &mut |command, path| {

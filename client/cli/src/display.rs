@@ -112,7 +112,13 @@ pub fn key_row(key: &v1::Key) -> Vec<String> {
 pub const KEY_HEAD: [&str; 6] = ["key", "state", "version", "changed", "algorithm", "labels"];
 
 pub fn role_json(role: &v1::Role) -> Value {
-    let grant = |g: &v1::KeyGrant| json!({ "key": g.key, "encrypt": g.encrypt, "decrypt": g.decrypt, "sign": g.sign, "verify": g.verify });
+    let grant = |g: &v1::KeyGrant| {
+        json!({
+            "key": g.key, "encrypt": g.encrypt, "decrypt": g.decrypt, "sign": g.sign, "verify": g.verify, "manage": g.manage,
+            "create_objects": g.create_objects, "use_objects": g.use_objects, "export_objects": g.export_objects,
+            "destroy_objects": g.destroy_objects,
+        })
+    };
     json!({
         "identity": role.identity, "kinds": role.kinds.iter().map(|k| role_kind(*k)).collect::<Vec<_>>(),
         "keys": role.keys.iter().map(grant).collect::<Vec<_>>(), "revision": role.revision,

@@ -26,6 +26,7 @@ mod key;
 mod known_clusters;
 mod lines;
 mod members;
+mod object;
 mod offer;
 mod offline;
 mod openpgp;
@@ -122,6 +123,7 @@ fn dispatch(verb: Verb, settings: &Settings, out: &Out) -> Result<Report, Failur
             Verb::Sign(verb) => sign::sign(verb, settings).await,
             Verb::Verify(verb) => sign::verify(verb, settings).await,
             Verb::Decapsulate(verb) => sign::decapsulate(verb, settings).await,
+            Verb::Object(verb) => object::run(verb, settings).await,
             Verb::Tenant(verb) => tenant::run(verb, settings).await,
             Verb::Random(verb) => datakey::random(verb, settings).await,
             Verb::Inspect(verb) => inspect::run(verb).await,

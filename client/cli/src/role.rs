@@ -99,11 +99,14 @@ pub struct Set {
     #[arg(value_name = "URI")]
     identity: String,
     /// A role: administrator, operator, custodian or auditor; may be repeated.
-    #[arg(long = "kind", value_name = "KIND", required_unless_present = "grants")]
+    #[arg(long = "kind", value_name = "KIND", required_unless_present_any = ["grants", "objects"])]
     kinds: Vec<String>,
-    /// A key and what may be done with it: encrypt, decrypt, sign, verify; may be repeated, 256 at most.
+    /// A key and what may be done with it: encrypt, decrypt, sign, verify, manage; may be repeated, 256 at most.
     #[arg(long = "grant", value_name = "KEY=USES")]
     grants: Vec<String>,
+    /// Rights to the KMIP objects of a tenant: create, use, export, destroy; may be repeated.
+    #[arg(long, value_name = "TENANT=RIGHTS", value_parser = object_rights)]
+    objects: Vec<String>,
     /// Remove the custodian's role even from a person who holds a share.
     #[arg(long)]
     drop_custodian: bool,
@@ -165,7 +168,8 @@ fn identity(text: &str) -> Result<String, Failure> {
 
 fn role(ask: &Set, settings: &Settings) -> Result<v1::Role, Failure> {
     let mut kinds = ask.kinds.iter().map(|word| kind(word)).collect::<Result<Vec<i32>, _>>()?;
-    let keys = ask.grants.iter().map(|text| grant(text, settings)).collect::<Result<Vec<_>, _>>()?;
+    let keys =
+        ask.grants.iter().chain(&ask.objects).map(|text| grant(text, settings)).collect::<Result<Vec<_>, _>>()?;
     if !keys.is_empty() {
         kinds.push(v1::RoleKind::KeyUser.into());
     }
@@ -180,6 +184,14 @@ fn kind(word: &str) -> Result<i32, Failure> {
         Failure::new("--kind is administrator, operator, custodian or auditor").next("a key user is made with --grant")
     };
     found.map(|(kind, _)| (*kind).into()).ok_or_else(unknown)
+}
+
+/// Writes `acme=create,export` as roles show it: `tenants/acme/objects/*=create,export`.
+fn object_rights(text: &str) -> Result<String, &'static str> {
+    let is_known = |word| Use::from_word(word).is_some_and(Use::is_for_objects);
+    let parts = text.split_once('=').filter(|(_, rights)| rights.split(',').all(is_known));
+    let (tenant, rights) = parts.ok_or("write TENANT=create,use,export,destroy with any of the four")?;
+    Ok(format!("tenants/{}/objects/*={rights}", tenant.strip_prefix("tenants/").unwrap_or(tenant)))
 }
 
 /// Reads `KEY=encrypt,decrypt`.
@@ -205,6 +217,11 @@ fn flag(grant: &mut v1::KeyGrant, usage: Use) -> &mut bool {
         Use::Decrypt => &mut grant.decrypt,
         Use::Sign => &mut grant.sign,
         Use::Verify => &mut grant.verify,
+        Use::Manage => &mut grant.manage,
+        Use::CreateObjects => &mut grant.create_objects,
+        Use::UseObjects => &mut grant.use_objects,
+        Use::ExportObjects => &mut grant.export_objects,
+        Use::DestroyObjects => &mut grant.destroy_objects,
     }
 }
 
@@ -217,6 +234,9 @@ pub fn allowed(grant: &v1::KeyGrant) -> impl Iterator<Item = Use> {
 fn granted(key: &str, settings: &Settings) -> Result<String, Failure> {
     if key == "*" {
         return Ok(format!("tenants/{}/keys/*", settings.tenant()?));
+    }
+    if key.ends_with("/objects/*") {
+        return Ok(key.to_owned());
     }
     match key.strip_suffix("/keys/*") {
         Some(tenant) => Ok(format!(
@@ -287,7 +307,7 @@ mod tests {
         for bad in [
             "k",
             "k=",
-            "k=sign",
+            "k=read",
             "k=encrypt,encrypt",
             "=encrypt",
             "K=encrypt",

@@ -52,22 +52,24 @@ pub struct Set {
     keys: Option<u32>,
 }
 
-impl Named {
-    fn full(&self, settings: &Settings) -> Result<String, Failure> {
-        Ok(match &self.tenant {
-            Some(name) => format!("tenants/{}", name.strip_prefix("tenants/").unwrap_or(name)),
-            None => format!("tenants/{}", settings.tenant()?),
-        })
-    }
+/// `tenants/{tenant}`, for the given tenant or else that of the settings.
+pub fn full_name(given: Option<&str>, settings: &Settings) -> Result<String, Failure> {
+    Ok(match given {
+        Some(name) => format!("tenants/{}", name.strip_prefix("tenants/").unwrap_or(name)),
+        None => format!("tenants/{}", settings.tenant()?),
+    })
 }
 
 pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
     let client = settings.client()?;
     let (tenant, revision) = match verb {
-        Verb::Get(ask) => client.get_tenant(&ask.full(settings)?).await.map(|got| (got.tenant, got.revision))?,
+        Verb::Get(ask) => client
+            .get_tenant(&full_name(ask.tenant.as_deref(), settings)?)
+            .await
+            .map(|got| (got.tenant, got.revision))?,
         Verb::Set(ask) => {
             let request = v1::UpdateTenantRequest {
-                name: ask.named.full(settings)?,
+                name: full_name(ask.named.tenant.as_deref(), settings)?,
                 rotation_period: ask.rotate_every,
                 destroy_scheduled_duration: ask.destroy_after,
                 keys_max: ask.keys,

@@ -17,8 +17,10 @@ impl FeatureLevel {
     pub const MANDATE_WITH_OTHERS: FeatureLevel = FeatureLevel(3);
     /// Further algorithms and rights, states of versions, policies of keys and tenants, last use.
     pub const KEY_LIFECYCLE: FeatureLevel = FeatureLevel(4);
+    /// Managed objects, rights to them, and the right to manage keys.
+    pub const OBJECTS: FeatureLevel = FeatureLevel(5);
     /// The highest level that this release reads.
-    pub const SUPPORTED: FeatureLevel = FeatureLevel(4);
+    pub const SUPPORTED: FeatureLevel = FeatureLevel(5);
 
     /// The record that holds the cluster's level.
     pub fn key() -> RecordKey {

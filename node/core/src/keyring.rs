@@ -9,6 +9,7 @@ use crate::drbg::{Drbg, Fresh};
 use crate::kdf::{self, Ctx, Label, SALT_BYTES, SU_BYTES, label};
 use crate::kem::{KEM_PUBLIC_BYTES, KemPublic};
 use crate::name::{Digest, Identity, KeyId, KeyName, Lineage, MaterialId, RequestId, Segment};
+use crate::object::ObjectPath;
 use crate::record::{RecordKey, Table, TenantTag};
 use crate::secret::{Secret32, SecretBytes};
 use crate::time::UnixMs;
@@ -266,6 +267,25 @@ impl Keyring {
     /// As [`Keyring::tenant_record`].
     pub fn last_use_record(&self, name: &KeyName) -> RecordKey {
         self.tagged(Table::Material, &tag_ctx(Table::Material, &name.tenant).u8(2).lp(name.key.as_str().as_bytes()))
+    }
+
+    /// In the table of material, only the records of objects have a tenant tag.
+    pub fn object_record(&self, path: &ObjectPath) -> RecordKey {
+        RecordKey { tenant: self.tenant_tag(&path.tenant), ..self.destroyed_object_record(path) }
+    }
+
+    pub fn destroyed_object_record(&self, path: &ObjectPath) -> RecordKey {
+        let ctx = tag_ctx(Table::Material, &path.tenant).u8(3).fixed(&path.id.0);
+        RecordKey { tenant: TenantTag([0xff; 16]), ..self.tagged(Table::Material, &ctx) }
+    }
+
+    pub fn object_material_record(&self, path: &ObjectPath) -> RecordKey {
+        self.tagged(Table::Material, &tag_ctx(Table::Material, &path.tenant).u8(4).fixed(&path.id.0))
+    }
+
+    /// The record that holds the id of the object with this name.
+    pub fn object_name_record(&self, tenant: &Segment, name: &str) -> RecordKey {
+        self.tagged(Table::Material, &tag_ctx(Table::Material, tenant).u8(5).lp(name.as_bytes()))
     }
 
     pub fn buckets_record(&self) -> RecordKey {

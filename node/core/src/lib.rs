@@ -31,6 +31,7 @@ pub mod material;
 pub mod member_list;
 pub mod mutants;
 pub mod name;
+pub mod object;
 pub mod policy;
 pub mod record;
 pub mod sealed_records;

@@ -2,12 +2,13 @@
 //! the old key becomes unreadable, in every copy, once the epoch key is gone too.
 
 use crate::algorithm::{Family, Purpose};
-use crate::codec::{Malformed, Reader, Writer};
+use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::drbg::{Drbg, Fresh};
 use crate::error::words;
 use crate::kdf::{self, Ctx, SALT_BYTES, SU_BYTES, label};
 use crate::keyring::Keyring;
 use crate::name::{KeyId, Lineage, MaterialId};
+use crate::object::ObjectRecord;
 use crate::record::TenantTag;
 use crate::secret::{Secret32, SecretBytes};
 
@@ -162,7 +163,14 @@ impl WrappingKeys {
         w.u16(FORMAT);
         let mut out = w.into_bytes();
         let context = &material.context;
-        kdf::seal_onto(&mut out, &self.key(context), label::MATERIAL, &context.ctx(), material.secret.expose(), salt);
+        kdf::seal_onto(
+            &mut out,
+            &self.key(&context.material),
+            label::MATERIAL,
+            &context.ctx(),
+            material.secret.expose(),
+            salt,
+        );
         out
     }
 
@@ -172,13 +180,30 @@ impl WrappingKeys {
         if *format != FORMAT.to_be_bytes() {
             return None;
         }
-        let opened = kdf::open(&self.key(context), label::MATERIAL, &context.ctx(), sealed)?;
+        let opened = kdf::open(&self.key(&context.material), label::MATERIAL, &context.ctx(), sealed)?;
         Some(Material::new(*context, opened))
     }
 
-    fn key(&self, context: &MaterialContext) -> Secret32 {
+    /// The plaintext of an object's material record: SU(G[b]; SHA-256(path spec)). No key's context has the length of a digest.
+    pub fn seal_object(&self, object: &ObjectRecord, material: &SecretBytes, salt: Fresh<SALT_BYTES>) -> Vec<u8> {
+        let ((key, ctx), mut out) = (self.object_sealing(object), Vec::with_capacity(material.size_bytes() + SU_BYTES));
+        kdf::seal_onto(&mut out, &key, label::MATERIAL, &ctx, material.expose(), salt);
+        out
+    }
+
+    pub fn open_object(&self, object: &ObjectRecord, sealed: &[u8]) -> Option<SecretBytes> {
+        let (key, ctx) = self.object_sealing(object);
+        kdf::open(&key, label::MATERIAL, &ctx, sealed)
+    }
+
+    fn object_sealing(&self, object: &ObjectRecord) -> (Secret32, Ctx) {
+        let bound = crate::crypto::sha256(&[object.path.to_string().as_bytes(), &object.spec.to_bytes()]);
+        (self.key(&MaterialId(*object.path.id.0.first_chunk().expect("half of an id"))), Ctx::new().fixed(&bound.0))
+    }
+
+    fn key(&self, material: &MaterialId) -> Secret32 {
         let keys = self.0.expose().as_chunks::<32>().0;
-        Secret32::copy_from(&keys[bucket(&context.material)]).expect("a bucket key has 32 bytes")
+        Secret32::copy_from(&keys[bucket(material)]).expect("a bucket key has 32 bytes")
     }
 }
 

@@ -207,6 +207,7 @@ macro_rules! bytes_name {
 
 bytes_name!(/** A key's id. Never changes. */ KeyId, 16);
 bytes_name!(/** One version's key material. Its first 12 bits choose the bucket that wraps it. */ MaterialId, 8);
+bytes_name!(/** A managed object's id. Its first 12 bits choose the bucket that wraps its material. */ ObjectId, 16);
 bytes_name!(/** A transaction's id, drawn at random by its author. */ TxnId, 16);
 bytes_name!(/** The caller's id for one logical call. */ RequestId, 16);
 bytes_name!(/** A ceremony's id. */ CeremonyId, 16);

@@ -41,7 +41,7 @@ pub enum Table {
     FeatureLevel = 14,
     /// Key metadata, by name.
     Key = 128,
-    /// Key material, by key id, version and material id; also the policies of tenants, and the last use of keys.
+    /// Key material, by key id, version and material id; also the policies of tenants, the last use of keys, and managed objects.
     Material = 129,
     /// The bucket keys that wrap key material: one record.
     WrappingKeys = 130,

@@ -19,6 +19,7 @@ mod node;
 mod peers;
 mod seal;
 pub mod service;
+mod session;
 #[cfg(test)]
 mod test_cluster;
 pub mod unsealer;
@@ -30,4 +31,5 @@ pub use authorizer::{Leaf, read_leaf};
 pub use key_cache::{Decrypted, Encrypted, Exported, PublicKey, ReEncrypted, Signed};
 pub use metrics::Metrics;
 pub use node::{Ended, Env, Node, NodeConfig, StartFailed, Timings, Unseal};
+pub use session::{CallFailed, Session};
 pub use unsealer::{InitOutcome, InitRequest, Module};

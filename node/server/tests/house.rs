@@ -49,6 +49,12 @@ fn secrets_come_out_in_few_places() {
         "node/server/src/api/convert/data_keys.rs",
         // A shared secret is sent to its caller.
         "node/server/src/api/convert/signatures.rs",
+        // Exported objects and plaintexts, in each protocol.
+        "node/server/src/api/convert/objects.rs",
+        "node/kmip/src/crypto.rs",
+        "node/kmip/src/managed_object.rs",
+        "node/transit/src/crypto.rs",
+        "node/google/src/crypto.rs",
         // The static key is taken from the configuration to the key slot.
         "node/server/src/node.rs",
         // What an HSM encrypts and decrypts, and its PIN.
@@ -75,7 +81,13 @@ fn the_code_of_keys_does_not_import_custody() {
 
 #[test]
 fn few_rooms_speak_grpc() {
-    let may = ["node/server/src/api/", "node/server/src/node.rs", "node/daemon/", "node/server/tests/house.rs"];
+    let may = [
+        "node/server/src/api/",
+        "node/server/src/node.rs",
+        "node/daemon/",
+        "node/google/",
+        "node/server/tests/house.rs",
+    ];
     assert_eq!(strays(&["node"], "tonic::", &may), Vec::<String>::new());
 }
 
@@ -95,7 +107,7 @@ fn only_the_ledger_names_openraft() {
 #[test]
 fn an_rpc_is_a_straight_line() {
     for word in [" if ", " match ", " for ", " while ", "loop {"] {
-        for room in ["audit", "cluster", "crypto", "keys", "roles", "seal"] {
+        for room in ["audit", "cluster", "crypto", "keys", "objects", "roles", "seal"] {
             let path = format!("node/server/src/api/{room}.rs");
             let hits: Vec<_> =
                 strays(&["node/server/src/api"], word, &[]).into_iter().filter(|h| h.starts_with(&path)).collect();

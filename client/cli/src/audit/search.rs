@@ -41,7 +41,7 @@ const RIGHTS: [Operation; 5] = [
 /// What is looked for.
 #[derive(Args)]
 pub struct Search {
-    /// Records about this key, and about rights to use it.
+    /// Records about this key, and about rights to use it; or about a KMIP object, as tenants/TENANT/objects/ID.
     #[arg(long, value_name = "NAME")]
     key: Option<String>,
     /// Records about the roles and rights of this identity.
@@ -124,7 +124,12 @@ fn asked(ask: &Search, settings: &Settings, now: UnixMs) -> Result<v1::AuditSear
     Ok(v1::AuditSearch {
         since: Some(since),
         until,
-        key: ask.key.as_ref().map_or(Ok(String::new()), |key| settings.key_name(key).map(|name| name.to_string()))?,
+        key: match &ask.key {
+            Some(key) if key.parse::<claviger_core::object::ObjectPath>().is_err() => {
+                settings.key_name(key)?.to_string()
+            }
+            object => object.clone().unwrap_or_default(),
+        },
         role: identity(&ask.role, "--role")?,
         caller: identity(&ask.caller, "--caller")?,
         operations: operations.iter().map(|call| call.word().into()).collect(),

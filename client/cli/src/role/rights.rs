@@ -14,11 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 pub const GRANT_EXAMPLES: &str = "\
-Adds rights, and keeps those that the identity has. A RIGHT is KEY=encrypt,decrypt,sign,verify with any of the four, or a \
-role: administrator, operator, custodian or auditor. KEY may be `*` for all keys of the tenant.
+Adds rights, and keeps those that the identity has. A RIGHT is KEY=encrypt,decrypt,sign,verify,manage with any of the five, or a \
+role: administrator, operator, custodian or auditor. KEY may be `*` for all keys of the tenant. `manage` lets a program \
+create, change, rotate and disable the keys, and schedule their destruction.
 
 Examples:
   claviger role grant spiffe://example.org/claviger/service/app invoices=decrypt
+  claviger role grant spiffe://example.org/claviger/service/mysql --objects orders=create,export
   claviger role grant spiffe://example.org/claviger/operator/olga operator auditor";
 pub const REVOKE_EXAMPLES: &str = "\
 Removes these rights, and keeps all others. A RIGHT is written as for `claviger role grant`.
@@ -34,8 +36,11 @@ pub struct Grant {
     #[arg(value_name = "URI")]
     identity: String,
     /// KEY=USES, as in `invoices=encrypt,decrypt`, or a role.
-    #[arg(value_name = "RIGHT", required = true)]
+    #[arg(value_name = "RIGHT", required_unless_present = "objects")]
     rights: Vec<String>,
+    /// Rights to the KMIP objects of a tenant: create, use, export, destroy; may be repeated.
+    #[arg(long, value_name = "TENANT=RIGHTS", value_parser = super::object_rights)]
+    objects: Vec<String>,
 }
 
 /// Rights to take.
@@ -78,7 +83,7 @@ impl fmt::Display for Right {
 }
 
 pub async fn give(ask: &Grant, settings: &Settings) -> Result<Report, Failure> {
-    let (who, given) = (identity(&ask.identity)?, asked(&ask.rights, settings)?);
+    let (who, given) = (identity(&ask.identity)?, asked(&[&ask.rights[..], &ask.objects].concat(), settings)?);
     let client = settings.client()?;
     let before = read(&client, &who).await?;
     let has = rights(&before);
@@ -88,7 +93,8 @@ pub async fn give(ask: &Grant, settings: &Settings) -> Result<Report, Failure> {
 }
 
 pub async fn take(ask: &Revoke, settings: &Settings) -> Result<Report, Failure> {
-    let (who, taken) = (identity(&ask.these.identity)?, asked(&ask.these.rights, settings)?);
+    let (who, taken) =
+        (identity(&ask.these.identity)?, asked(&[&ask.these.rights[..], &ask.these.objects].concat(), settings)?);
     let client = settings.client()?;
     let before = read(&client, &who).await?;
     let has = rights(&before);
@@ -170,6 +176,26 @@ async fn write(client: &Client, before: v1::Role, new: Rights, has: &Rights) -> 
 
 fn changed(role: Option<&v1::Role>, revision: u64, has: &Rights, new: &Rights) -> Result<Report, Failure> {
     let (added, removed) = (new - has, has - new);
+    for right in &added {
+        match right {
+            Right::Key(Use::ExportObjects, all) => warn(&format!(
+                "`export` gives out {all} in clear: a copy cannot be disabled, revoked or destroyed from here"
+            )),
+            Right::Key(Use::DestroyObjects, all) => {
+                warn(&format!("`destroy` deletes any of {all} at once, without a waiting period or approvals"))
+            }
+            Right::Key(Use::Manage, keys) => {
+                warn(&format!("`manage` can lift the protection of {keys}, and schedule a destruction"))
+            }
+            Right::Key(..) | Right::Role(_) => {}
+        }
+    }
+    let tenants = |rights: &Rights| {
+        BTreeSet::from_iter(rights.iter().filter_map(Right::key).filter(|all| all.ends_with("/objects/*"))).len()
+    };
+    if tenants(new) > tenants(has).max(1) {
+        warn("with objects in several tenants, a KMIP client is refused unless it sends one of them as its user name");
+    }
     let words = |rights: &Rights| rights.iter().map(Right::to_string).collect::<Vec<_>>();
     let json = json!({
         "role": role.map(role_json), "revision": revision, "added": words(&added), "removed": words(&removed),
@@ -200,7 +226,7 @@ fn asked(words: &[String], settings: &Settings) -> Result<Rights, Failure> {
 
 fn unknown(word: &str) -> Failure {
     Failure::new(format!("{word:?} is not a right")).next(
-        "a right is KEY=encrypt,decrypt,sign,verify with any of the four, or one of administrator, operator, custodian, auditor",
+        "a right is KEY=encrypt,decrypt,sign,verify,manage with any of the five, or one of administrator, operator, custodian, auditor",
     )
 }
 

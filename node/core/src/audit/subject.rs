@@ -8,8 +8,15 @@ use std::fmt::Display;
 
 const VERBS: [&str; 2] = ["gave", "took"];
 /// Rights are told in pairs, so that a search has few texts to try.
-const PAIRS: [[Use; 2]; 2] = [[Use::Encrypt, Use::Decrypt], [Use::Sign, Use::Verify]];
-const USES: [&str; 6] = ["encrypt", "decrypt", "encrypt,decrypt", "sign", "verify", "sign,verify"];
+const PAIRS: [&[Use]; 5] = [
+    &[Use::Encrypt, Use::Decrypt],
+    &[Use::Sign, Use::Verify],
+    &[Use::Manage],
+    &[Use::CreateObjects, Use::UseObjects],
+    &[Use::ExportObjects, Use::DestroyObjects],
+];
+const KEY_USES: &[&str] = &["encrypt", "decrypt", "encrypt,decrypt", "sign", "verify", "sign,verify", "manage"];
+const OBJECT_USES: &[&str] = &["create", "use", "create,use", "export", "destroy", "export,destroy"];
 
 pub fn node(node: NodeId) -> String {
     format!("node {node}")
@@ -29,13 +36,21 @@ pub fn keys_of(tenant: impl Display) -> String {
     format!("tenants/{tenant}/keys/*")
 }
 
+pub fn objects_of(tenant: impl Display) -> String {
+    format!("tenants/{tenant}/objects/*")
+}
+
 pub fn granted(grant: &KeyGrant) -> String {
+    if grant.is_for_objects() {
+        return objects_of(&grant.tenant);
+    }
     grant.key.as_ref().map_or_else(|| keys_of(&grant.tenant), |key| format!("tenants/{}/keys/{key}", grant.tenant))
 }
 
-/// Every text about a right to use `key`, which may also be [`keys_of`] a tenant.
+/// Every text about a right to use `key`, which may also be [`keys_of`] or [`objects_of`] a tenant.
 pub fn rights_to(key: &str) -> impl Iterator<Item = String> {
-    VERBS.iter().flat_map(move |verb| USES.iter().map(move |uses| format!("{verb} {uses} {key}")))
+    let all = if key.ends_with("/objects/*") { OBJECT_USES } else { KEY_USES };
+    VERBS.iter().flat_map(move |verb| all.iter().map(move |uses| format!("{verb} {uses} {key}")))
 }
 
 pub fn roles() -> impl Iterator<Item = String> {
@@ -55,11 +70,14 @@ fn gained(before: Option<&Role>, after: Option<&Role>, verb: &str) -> Vec<String
     let new = kinds.filter(|kind| before.is_none_or(|role| !role.kinds.has(*kind)));
     let mut rights: Vec<String> = new.map(|kind| format!("{verb} {}", kind.word())).collect();
     for grant in &after.grants {
-        let known =
-            before.and_then(|role| role.grants.iter().find(|old| old.tenant == grant.tenant && old.key == grant.key));
+        let known = before.and_then(|role| {
+            role.grants.iter().find(|old| {
+                old.tenant == grant.tenant && old.key == grant.key && old.is_for_objects() == grant.is_for_objects()
+            })
+        });
         let is_new = |usage: &Use| grant.allows(*usage) && !known.is_some_and(|old| old.allows(*usage));
         for pair in PAIRS {
-            let uses: Vec<&str> = pair.into_iter().filter(is_new).map(Use::word).collect();
+            let uses: Vec<&str> = pair.iter().copied().filter(is_new).map(Use::word).collect();
             if !uses.is_empty() {
                 rights.push(format!("{verb} {} {}", uses.join(","), granted(grant)));
             }

@@ -7,6 +7,7 @@ mod aws_lc;
 pub mod key_encoding;
 pub mod key_wrap;
 pub mod private;
+pub mod raw;
 mod rust_crypto;
 mod signing;
 #[cfg(test)]

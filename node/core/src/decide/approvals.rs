@@ -75,9 +75,9 @@ pub fn approved<T>(
     if !(wants || always_waits(txn_ctx, requested.operation)?) || mutation!(ApprovalsNotCounted) {
         return Ok(Verdict::Go(decision));
     }
-    let asked = requested
-        .asked
-        .ok_or(InvalidRequest::BadRequest("a request id, as the call must be repeated when it is approved"))?;
+    let asked = requested.asked.ok_or(InvalidRequest::BadRequest(
+        "a request id, as the call must be repeated when it is approved by custodians: use `claviger`",
+    ))?;
     let holders = custodians(txn_ctx.view)?;
     let Some((place, found)) = filed(txn_ctx, &holders, requested, asked)? else {
         let (txn, number) = file(txn_ctx, requested, asked, &holders, drbg)?;

@@ -16,7 +16,7 @@ use crate::keyring::Keyring;
 use crate::material::{Material, MaterialContext, Usage, WrappingKeys};
 use crate::mutation;
 use crate::name::{KeyId, KeyName, MaterialId};
-use crate::policy::{Action, CreateKey, DisableKey, EnableKey, ListKeys, Permit, RotateKey, UpdateKey};
+use crate::policy::{Action, CreateKey, DisableKey, EnableKey, ListKeys, Permit, RoleKind, RotateKey, UpdateKey};
 use crate::record::{Collection, Record, RecordKey, Table, Version};
 use crate::sealed_records::SealedRecords;
 use crate::secret::SecretBytes;
@@ -199,6 +199,9 @@ pub fn update_key(
     if let Some(lowest) = req.min_decrypt {
         if !(1..=key.primary).contains(&lowest) {
             return Err(InvalidRequest::BadVersion.into());
+        }
+        if lowest < key.min_decrypt && !permit.has_role(RoleKind::Administrator) {
+            return Err(InvalidRequest::Unmet("only an administrator can let retired versions decrypt again").into());
         }
         key.min_decrypt = lowest;
     }

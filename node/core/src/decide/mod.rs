@@ -15,6 +15,7 @@ mod keys;
 mod last_use;
 pub(crate) mod members;
 mod names;
+mod objects;
 mod requests;
 pub(crate) mod roles;
 mod tenants;
@@ -58,6 +59,10 @@ pub use members::{
     roster, set_member_role, succeed,
 };
 pub use names::{Named, names};
+pub use objects::{
+    NewObject, ObjectList, ObjectQuery, activate_object, create_object, destroy_object, list_objects, open_object,
+    read_object, register_object, revoke_object, update_object,
+};
 pub use requests::{REQUEST_KEPT_MS, Replayed, RequestRecord, expire_requests, replay};
 pub use roles::{
     DENIED_MAX, Role, RoleCursor, RoleList, allow_certificate, delete_role, deny_certificate, list_denied, list_roles,

@@ -5,16 +5,18 @@ use crate::codec::Canonical;
 use crate::error::InternalError;
 use crate::key::KeyRecord;
 use crate::name::{Identity, KeyHash, KeyName};
+use crate::object::{ObjectPath, ObjectRecord};
 use crate::policy::{DeniedRecord, GrantRecord, KeyGrant, RoleBinding};
 use crate::record::{Record, RecordKey, Table};
 
 /// Records that one call reads, at most.
 const AT_ONCE: usize = 256;
 /// Tables whose records contain names, in table order.
-const TABLES: [Table; 4] = [Table::RoleBinding, Table::Denied, Table::Key, Table::Grant];
+const TABLES: [Table; 5] = [Table::RoleBinding, Table::Denied, Table::Key, Table::Material, Table::Grant];
 
 pub enum Named {
     Key(KeyName),
+    Object(ObjectPath),
     /// A caller with roles or grants, or who denied a certificate.
     Holder(Identity),
     /// The keys that a caller may use. They need not exist.
@@ -40,9 +42,9 @@ pub fn names(
     Ok((names, last.map(|(place, _)| *place).or_else(next_table)))
 }
 
-/// Sorts before all records of a table: no tag is all zeroes.
+/// Sorts before all records of a table: no tag is all zeroes. Of the material table, skips all but the records of objects.
 fn beginning(table: Table) -> RecordKey {
-    RecordKey::only(table)
+    if table == Table::Material { RecordKey::hashed(table, [0xff; 32]) } else { RecordKey::only(table) }
 }
 
 fn add(
@@ -54,6 +56,9 @@ fn add(
     const UNREADABLE: InternalError = InternalError("a record of a role cannot be read");
     match place.table {
         Table::Key => names.push(Named::Key(txn_ctx.sealed_records().value::<KeyRecord>(place, record)?.name)),
+        Table::Material => {
+            names.push(Named::Object(txn_ctx.sealed_records().value::<ObjectRecord>(place, record)?.path))
+        }
         Table::Grant => {
             let GrantRecord { identity, grants } = txn_ctx.sealed_records().value(place, record)?;
             names.push(Named::Holder(identity));

@@ -6,7 +6,6 @@ use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::custody::resharing::Underway;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
-use crate::feature_level::FeatureLevel;
 use crate::member_list::Custodians;
 use crate::name::{Identity, KeyHash};
 use crate::policy::{
@@ -56,7 +55,7 @@ impl Role {
         if self.grants.len() > GRANTS_MAX {
             return Err(InvalidRequest::TooManyInRequest("keys of one key user"));
         }
-        let mut keys: Vec<_> = self.grants.iter().map(|g| (&g.tenant, &g.key)).collect();
+        let mut keys: Vec<_> = self.grants.iter().map(|g| (&g.tenant, &g.key, g.is_for_objects())).collect();
         keys.sort_unstable();
         let useful = self.grants.iter().all(|g| !g.uses.is_empty());
         let once = keys.is_sorted_by(|a, b| a < b);
@@ -85,9 +84,7 @@ pub fn set_role(
     drbg: &mut Drbg,
 ) -> Result<Decision<Role>, Error> {
     role.check()?;
-    if !role.grants.iter().all(|grant| grant.uses.is_of_first_level()) {
-        txn_ctx.needs(FeatureLevel::KEY_LIFECYCLE)?;
-    }
+    role.grants.iter().try_for_each(|grant| txn_ctx.needs(grant.uses.feature_level()))?;
     let mut draft = Draft::by(txn_ctx, &permit);
     restrain(txn_ctx, &mut draft, &permit, &role.identity, role.stewardship())?;
     write_stewardship(&mut draft, &role);

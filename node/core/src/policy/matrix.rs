@@ -32,6 +32,12 @@ pub enum Who {
     Users(Use),
     /// Key users with any grant; each item of the call is then authorized as a call of its own. Never administrators.
     KeyUsers,
+    /// Administrators, and key users with the right to manage the key.
+    KeyManagers,
+    /// Key users with this right to the objects of the tenant. Never administrators.
+    ObjectUsers(Use),
+    /// Administrators, auditors, and key users with any right to the objects of the tenant.
+    ObjectReaders,
 }
 
 /// The seal states in which a call is answered.
@@ -99,14 +105,15 @@ pub const MATRIX: &[Rule] = &[
     // A snapshot holds only ciphertext, and can be saved while the cluster is sealed. Auditors may: a backup program
     // should not need a role that can seal.
     rule(SaveSnapshot, When::Initialized, Who::ClusterRoles(&[Operator, Administrator, Auditor])),
-    rule(CreateKey, When::Open, ADMINISTRATOR),
-    rule(UpdateKey, When::Open, ADMINISTRATOR),
+    rule(CreateKey, When::Open, Who::KeyManagers),
+    rule(UpdateKey, When::Open, Who::KeyManagers),
+    // A program that manages a key must not undo what an administrator has stopped.
     rule(EnableKey, When::Open, ADMINISTRATOR),
-    rule(DisableKey, When::Open, ADMINISTRATOR),
-    rule(RotateKey, When::Open, ADMINISTRATOR),
+    rule(DisableKey, When::Open, Who::KeyManagers),
+    rule(RotateKey, When::Open, Who::KeyManagers),
     rule(EnableKeyVersion, When::Open, ADMINISTRATOR),
-    rule(DisableKeyVersion, When::Open, ADMINISTRATOR),
-    rule(DestroyKeyVersion, When::Open, ADMINISTRATOR),
+    rule(DisableKeyVersion, When::Open, Who::KeyManagers),
+    rule(DestroyKeyVersion, When::Open, Who::KeyManagers),
     rule(RestoreKeyVersion, When::Open, ADMINISTRATOR),
     rule(ImportKey, When::Open, ADMINISTRATOR),
     rule(ExportKeyVersion, When::Open, ADMINISTRATOR),
@@ -132,6 +139,18 @@ pub const MATRIX: &[Rule] = &[
     rule(Sign, When::Open, Who::Users(Use::Sign)),
     rule(Verify, When::Open, Who::Users(Use::Verify)),
     rule(Decapsulate, When::Open, Who::Users(Use::Decrypt)),
+    rule(CreateObject, When::Open, Who::ObjectUsers(Use::CreateObjects)),
+    rule(RegisterObject, When::Open, Who::ObjectUsers(Use::CreateObjects)),
+    rule(UpdateObject, When::Open, Who::ObjectUsers(Use::CreateObjects)),
+    rule(ActivateObject, When::Open, Who::ObjectUsers(Use::CreateObjects)),
+    rule(RevokeObject, When::Open, Who::ObjectUsers(Use::DestroyObjects)),
+    rule(DestroyObject, When::Open, Who::ObjectUsers(Use::DestroyObjects)),
+    rule(GetObject, When::Open, Who::ObjectReaders),
+    rule(ListObjects, When::Open, Who::ObjectReaders),
+    rule(ExportObject, When::Open, Who::ObjectUsers(Use::ExportObjects)),
+    rule(EncryptRaw, When::Open, Who::ObjectUsers(Use::UseObjects)),
+    rule(DecryptRaw, When::Open, Who::ObjectUsers(Use::UseObjects)),
+    rule(MacRaw, When::Open, Who::ObjectUsers(Use::UseObjects)),
     rule(SetRole, When::Open, ADMINISTRATOR),
     rule(DeleteRole, When::Open, ADMINISTRATOR),
     rule(DenyCertificate, When::Open, ADMINISTRATOR),

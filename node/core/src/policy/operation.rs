@@ -3,6 +3,7 @@
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::feature_level::FeatureLevel;
 use crate::name::{KeyName, Segment};
+use crate::object::ObjectPath;
 
 /// What a permit covers: the whole cluster, one tenant, or one key.
 pub trait Scope: sealed::Sealed {
@@ -31,6 +32,13 @@ impl Scope for KeyName {
     }
 }
 
+/// Rights to objects hold for a whole tenant.
+impl Scope for ObjectPath {
+    fn reach(&self) -> (Option<&Segment>, Option<&KeyName>) {
+        (Some(&self.tenant), None)
+    }
+}
+
 /// An RPC as a type. There is one for each [`Operation`], in [`action`]. Other modules cannot add more.
 pub trait Action: sealed::Sealed {
     const OPERATION: Operation;
@@ -43,6 +51,7 @@ mod sealed {
     impl Sealed for super::Cluster {}
     impl Sealed for crate::name::Segment {}
     impl Sealed for crate::name::KeyName {}
+    impl Sealed for crate::object::ObjectPath {}
 }
 
 /// One line for each RPC: its number in the audit log (never reused), service, name, and scope.
@@ -162,6 +171,18 @@ operations! {
     79 Keys    ExportKeyVersion       KeyName;
     80 Keys    GetTenant              Segment;
     81 Keys    UpdateTenant           Segment;
+    82 Objects CreateObject           Segment;
+    83 Objects RegisterObject         Segment;
+    84 Objects UpdateObject           ObjectPath;
+    85 Objects ActivateObject         ObjectPath;
+    86 Objects RevokeObject           ObjectPath;
+    87 Objects DestroyObject          ObjectPath;
+    88 Objects GetObject              ObjectPath;
+    89 Objects ListObjects            Segment;
+    90 Objects ExportObject           ObjectPath;
+    91 Objects EncryptRaw             ObjectPath;
+    92 Objects DecryptRaw             ObjectPath;
+    93 Objects MacRaw                 ObjectPath;
 }
 
 impl Operation {
@@ -170,7 +191,8 @@ impl Operation {
         match self as u16 {
             ..66 => FeatureLevel::FIRST,
             66..70 => FeatureLevel(2),
-            70.. => FeatureLevel::KEY_LIFECYCLE,
+            70..82 => FeatureLevel::KEY_LIFECYCLE,
+            82.. => FeatureLevel::OBJECTS,
         }
     }
 

@@ -4,7 +4,7 @@ use super::caller::Caller;
 use super::matrix::{Rule, SealView, Who};
 use super::operation::{Action, Scope};
 use super::rights::Rights;
-use super::role::RoleKind;
+use super::role::{KeyGrant, RoleKind, Use};
 use crate::error::{Error, InvalidRequest, UnavailableReason};
 use crate::name::KeyName;
 use crate::txn::Precondition;
@@ -74,6 +74,10 @@ impl<A: Action> Permit<A> {
         RoleKind::ALL.iter().any(|kind| *kind != RoleKind::KeyUser && self.rights.has(*kind))
     }
 
+    pub fn has_role(&self, kind: RoleKind) -> bool {
+        self.rights.has(kind)
+    }
+
     pub fn is_a_custodians(&self) -> bool {
         self.rights.has(RoleKind::Custodian)
     }
@@ -131,6 +135,8 @@ pub fn authorize<A: Action>(rights: &Rights, on: A::On, seal: SealView) -> Resul
 }
 
 fn allowed(who: Who, rights: &Rights, on: &impl Scope) -> bool {
+    let to_objects = |grant: &&KeyGrant| grant.is_for_objects() && on.reach().0 == Some(&grant.tenant);
+    let object_grant = || rights.grants().iter().find(to_objects);
     match who {
         Who::Anyone => true,
         Who::Founders => rights.founder(),
@@ -142,6 +148,13 @@ fn allowed(who: Who, rights: &Rights, on: &impl Scope) -> bool {
             (_, None) => false,
         },
         Who::KeyUsers => !rights.has(RoleKind::Administrator) && !rights.grants().is_empty(),
+        Who::KeyManagers => rights.has(RoleKind::Administrator) || allowed(Who::Users(Use::Manage), rights, on),
+        Who::ObjectUsers(usage) => {
+            !rights.has(RoleKind::Administrator) && object_grant().is_some_and(|grant| grant.allows(usage))
+        }
+        Who::ObjectReaders => {
+            rights.has(RoleKind::Administrator) || rights.has(RoleKind::Auditor) || object_grant().is_some()
+        }
     }
 }
 
@@ -149,7 +162,7 @@ fn allowed(who: Who, rights: &Rights, on: &impl Scope) -> bool {
 fn known_to(rights: &Rights, on: &impl Scope) -> bool {
     match on.reach() {
         (_, Some(key)) => rights.grants().iter().any(|g| g.reaches(key)),
-        (Some(tenant), None) => rights.grants().iter().any(|g| g.tenant == *tenant),
+        (Some(tenant), None) => rights.grants().iter().any(|g| g.tenant == *tenant && !g.is_for_objects()),
         (None, None) => false,
     }
 }

@@ -3,7 +3,7 @@
 use super::caller::Caller;
 use super::role::{DeniedRecord, GrantRecord, KeyGrant, RoleBinding, RoleKind, RoleSet, Use};
 use crate::error::InternalError;
-use crate::name::{Identity, KeyName};
+use crate::name::{Identity, KeyName, Segment};
 use crate::record::{RecordKey, View};
 use crate::sealed_records::{self, SealedRecords};
 use crate::txn::Precondition;
@@ -76,6 +76,11 @@ impl Rights {
     /// count.
     pub fn has_any(&self) -> bool {
         self.0.founder || !self.0.roles.is_empty() || !self.0.grants.is_empty()
+    }
+
+    /// The tenants in which the caller has rights to objects.
+    pub fn object_tenants(&self) -> Vec<Segment> {
+        self.0.grants.iter().filter(|grant| grant.is_for_objects()).map(|grant| grant.tenant.clone()).collect()
     }
 
     /// One for each record that the rights were read from, also for missing records.

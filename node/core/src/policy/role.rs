@@ -3,6 +3,7 @@
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto;
 use crate::error::words;
+use crate::feature_level::FeatureLevel;
 use crate::name::{Identity, KeyHash, KeyName, Segment};
 use crate::record::{RecordKey, Table};
 use crate::time::UnixMs;
@@ -102,6 +103,17 @@ words! {
         Decrypt = 1 "decrypt",
         Sign = 2 "sign",
         Verify = 3 "verify",
+        Manage = 4 "manage",
+        CreateObjects = 5 "create",
+        UseObjects = 6 "use",
+        ExportObjects = 7 "export",
+        DestroyObjects = 8 "destroy",
+    }
+}
+
+impl Use {
+    pub fn is_for_objects(self) -> bool {
+        self >= Use::CreateObjects
     }
 }
 
@@ -126,9 +138,13 @@ impl UseSet {
     pub fn iter(self) -> impl Iterator<Item = Use> {
         Use::ALL.iter().copied().filter(move |usage| self.has(*usage))
     }
-    /// True if the first release can read it.
-    pub fn is_of_first_level(self) -> bool {
-        self.0 <= UseSet::ciphers(true, true).0
+    /// The level from which on every member reads it.
+    pub fn feature_level(self) -> FeatureLevel {
+        match self.iter().max() {
+            None | Some(Use::Encrypt | Use::Decrypt) => FeatureLevel::FIRST,
+            Some(Use::Sign | Use::Verify) => FeatureLevel::KEY_LIFECYCLE,
+            Some(_) => FeatureLevel::OBJECTS,
+        }
     }
 }
 
@@ -138,7 +154,7 @@ impl FromIterator<Use> for UseSet {
     }
 }
 
-/// A right to use one key, or all keys of a tenant.
+/// A right to use one key, all keys of a tenant, or all its objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyGrant {
     pub tenant: Segment,
@@ -149,7 +165,12 @@ pub struct KeyGrant {
 
 impl KeyGrant {
     pub fn reaches(&self, name: &KeyName) -> bool {
-        self.tenant == name.tenant && self.key.as_ref().is_none_or(|key| *key == name.key)
+        self.tenant == name.tenant && self.key.as_ref().is_none_or(|key| *key == name.key) && !self.is_for_objects()
+    }
+
+    /// Such a grant has no `key`, and no rights to keys.
+    pub fn is_for_objects(&self) -> bool {
+        self.uses.0 >> Use::CreateObjects as u8 != 0
     }
 
     pub fn allows(&self, usage: Use) -> bool {
@@ -168,7 +189,11 @@ pub struct GrantRecord {
 impl GrantRecord {
     /// The lowest format that holds the record.
     fn format(&self) -> u16 {
-        if self.grants.iter().all(|grant| grant.uses.is_of_first_level()) { FORMAT } else { FORMAT_WITH_USES }
+        if self.grants.iter().all(|grant| grant.uses.feature_level() == FeatureLevel::FIRST) {
+            FORMAT
+        } else {
+            FORMAT_WITH_USES
+        }
     }
 }
 

@@ -30,7 +30,7 @@ impl Connection {
         &self.unread
     }
 
-    pub(super) fn caller(&self) -> Result<Caller, Unauthenticated> {
+    pub(crate) fn caller(&self) -> Result<Caller, Unauthenticated> {
         self.caller.clone()
     }
 }

@@ -81,6 +81,11 @@ fn others(bytes: &[u8]) {
     let _ = asked(bytes, convert::get_public_key);
     let _ = asked(bytes, convert::get_tenant);
     let _ = asked(bytes, convert::update_tenant);
+    let _ = asked(bytes, convert::register_object);
+    let _ = asked(bytes, convert::update_object);
+    let _ = asked(bytes, convert::list_objects);
+    let _ = asked(bytes, convert::encrypt_raw);
+    let _ = asked(bytes, convert::mac_raw);
     let _ = asked(bytes, convert::get_role);
     let _ = asked(bytes, convert::delete_role);
     let _ = asked(bytes, convert::deny_certificate);

@@ -15,6 +15,7 @@ pub(crate) mod fuzz;
 mod health;
 mod keys;
 mod matrix;
+mod objects;
 mod roles;
 mod seal;
 mod status;
@@ -38,7 +39,8 @@ use claviger_core::policy::Operation;
 use claviger_proto::DESCRIPTOR_SET;
 use claviger_proto::v1::{
     approvals_server::ApprovalsServer, audit_server::AuditServer, cluster_server::ClusterServer,
-    crypto_server::CryptoServer, keys_server::KeysServer, roles_server::RolesServer, seal_server::SealServer,
+    crypto_server::CryptoServer, keys_server::KeysServer, objects_server::ObjectsServer, roles_server::RolesServer,
+    seal_server::SealServer,
 };
 use std::sync::Arc;
 use tonic::service::Routes;
@@ -71,17 +73,7 @@ impl GrpcApi {
 
     /// Ends the request context, which writes the audit record. The answer is sent only after that.
     async fn close<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> Reply<T> {
-        let words = match &answer {
-            Err(Error::Denied) => Some(ctx.denial()),
-            Err(Error::InvalidRequest(refused)) => ctx.names_key(refused),
-            Ok(_) | Err(_) => None,
-        };
-        let audited = ctx.close(answer).await;
-        audited.into_inner().map(Response::new).map_err(|failure| match (&failure, words) {
-            // If writing the audit record failed, the error is another one, and `words` do not describe it.
-            (Error::Denied | Error::InvalidRequest(_), Some(words)) => status::in_words(&failure, words),
-            _ => status::of(failure),
-        })
+        Ok(Response::new(ctx.finish(answer).await?))
     }
 }
 
@@ -103,7 +95,7 @@ pub fn routes(unsealer: &Arc<Unsealer>, health: &Health, reflection: bool) -> Ro
             )*
         };
     }
-    serve!(ApprovalsServer, AuditServer, ClusterServer, CryptoServer, KeysServer, RolesServer);
+    serve!(ApprovalsServer, AuditServer, ClusterServer, CryptoServer, KeysServer, ObjectsServer, RolesServer);
     let server = SealServer::new(api.clone()).max_decoding_message_size(SEAL_MESSAGE_BYTES_MAX);
     routes.add_service(Readable::new(server, &api.service, "a request of more than 128 KiB"));
     if reflection {

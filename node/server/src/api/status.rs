@@ -1,5 +1,6 @@
 //! Converts errors to gRPC statuses, with their reason in `google.rpc.ErrorInfo`.
 
+use crate::session::CallFailed;
 use claviger_core::error::{Error, InvalidRequest, InvalidRequestKind, UnavailableKind};
 use claviger_proto::v1;
 use tonic::{Code, Status};
@@ -7,6 +8,15 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 /// Domain of the reasons (`google.rpc.ErrorInfo.domain`).
 const DOMAIN: &str = "claviger";
+
+impl From<CallFailed> for Status {
+    fn from(failed: CallFailed) -> Status {
+        match failed.words {
+            Some(words) => in_words(&failed.error, words),
+            None => of(failed.error),
+        }
+    }
+}
 
 /// The status of an error, with a message about this call.
 pub(super) fn in_words(failure: &Error, words: String) -> Status {

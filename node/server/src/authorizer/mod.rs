@@ -8,7 +8,7 @@ pub use certificate::{Leaf, read_leaf};
 
 use crate::seal::Opened;
 use claviger_core::error::Error;
-use claviger_core::name::{Identity, KeyHash};
+use claviger_core::name::{Identity, KeyHash, Segment};
 use claviger_core::policy::{Action, Caller, Permit, Rights, SealView, Unauthenticated, authorize};
 use claviger_core::{buggify, mutation};
 use claviger_ledger::LedgerView;
@@ -36,6 +36,10 @@ pub struct CallerRights {
 impl CallerRights {
     pub fn authorise<A: Action>(&self, on: A::On) -> Result<Permit<A>, Error> {
         Ok(authorize(&self.rights, on, self.seal)?)
+    }
+
+    pub fn object_tenants(&self) -> Vec<Segment> {
+        self.rights.object_tenants()
     }
 
     /// True if the caller has a role or rights to keys.

@@ -40,6 +40,7 @@ pub struct Decrypted {
     pub plaintext: SecretBytes,
     /// The key version that had encrypted.
     pub version: u32,
+    pub is_primary: bool,
 }
 
 pub struct ReEncrypted {
@@ -188,7 +189,11 @@ impl<'a> KeyAccess<'a> {
         if key.record.algorithm != Algorithm::Aes256Gcm {
             refuse_context(context)?;
             let version = key.enabled(version)?.number;
-            return Ok(Decrypted { plaintext: key.use_private(self, version)?.decrypt(ciphertext)?, version });
+            return Ok(Decrypted {
+                plaintext: key.use_private(self, version)?.decrypt(ciphertext)?,
+                version,
+                is_primary: version == key.record.primary,
+            });
         }
         if version != 0 {
             return Err(InvalidRequest::BadField(
@@ -210,7 +215,7 @@ impl<'a> KeyAccess<'a> {
         let material = key.use_material(self, version)?;
         let message_key = MessageKey::of(&material, header).map_err(|_| InvalidRequest::Undecryptable)?;
         let plaintext = message_key.open(&parsed, context).map_err(|_| InvalidRequest::Undecryptable)?;
-        Ok(Decrypted { plaintext, version })
+        Ok(Decrypted { plaintext, version, is_primary: version == key.record.primary })
     }
 }
 

@@ -55,7 +55,11 @@ pub fn decapsulate(
 ) -> Result<Decrypted, Error> {
     let key = access.key(permit.key(), Purpose::Decapsulate)?;
     let version = key.enabled(version)?.number;
-    Ok(Decrypted { plaintext: key.use_private(access, version)?.decapsulate(ciphertext)?, version })
+    Ok(Decrypted {
+        plaintext: key.use_private(access, version)?.decapsulate(ciphertext)?,
+        version,
+        is_primary: version == key.record.primary,
+    })
 }
 
 pub fn public_key(access: &KeyAccess<'_>, permit: Permit<GetPublicKey>, version: u32) -> Result<PublicKey, Error> {

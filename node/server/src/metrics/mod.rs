@@ -38,6 +38,7 @@ pub struct Metrics {
     pub reopened: Counter,
     pub rotation_overdue: Gauge,
     pub uses_waiting: Gauge,
+    pub objects_exported: Counter,
     raft: RaftMetrics,
     state: StateMetrics,
 }
@@ -85,6 +86,12 @@ impl Metrics {
         let rotation_overdue = gauge(registry, "keys_rotation_overdue", help);
         let uses_waiting =
             gauge(registry, "keys_last_use_waiting", "Key versions whose first use of a day is not stored yet");
+        let objects_exported = Counter::default();
+        registry.register(
+            "objects_exported",
+            "Managed objects whose material was sent to a caller",
+            objects_exported.clone(),
+        );
         let (raft, state) = (RaftMetrics::register(registry), StateMetrics::register(registry));
         let done = std::array::from_fn(|_| OnceLock::new());
         Metrics {
@@ -95,6 +102,7 @@ impl Metrics {
             reopened,
             rotation_overdue,
             uses_waiting,
+            objects_exported,
             raft,
             state,
         }

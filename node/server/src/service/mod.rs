@@ -19,6 +19,7 @@ mod key_transfer;
 mod key_versions;
 mod keys;
 mod node_status;
+mod objects;
 mod pipeline;
 mod request_context;
 mod roles;
@@ -42,6 +43,7 @@ pub use key_transfer::{ExportRequest, ImportRequest};
 pub use key_versions::VersionRequest;
 pub use keys::{CreateRequest, KeyAt, KeyPage, KeyRequest, ListRequest, UpdateRequest};
 pub use node_status::NodeView;
+pub use objects::NewObjectRequest;
 #[cfg(test)]
 pub(crate) use pipeline::{ANSWERS_UNREAD_MS_MAX, ITEMS_TOGETHER};
 pub use pipeline::{
@@ -180,6 +182,12 @@ impl Service {
             drop(runtime::timeout(LEVEL_WAIT, self.ledger.subscribe().until(|_| has().then_some(()))).await);
         }
         if has() { Ok(()) } else { Err(InvalidRequest::NeedsUpgrade.into()) }
+    }
+
+    /// True if calls can be expected to succeed here. Asks the other nodes only if the last read index round has failed.
+    pub async fn is_healthy(&self) -> bool {
+        let works = self.seal.is_open() && !self.audit_log.failed() && !*self.stopping.borrow();
+        works && (!self.ledger.lacks_leader() || self.freshness(ReadOptions::default(), self.patience()).await.is_ok())
     }
 
     /// The default, for callers that send no deadline.

@@ -5,11 +5,12 @@ use super::items::{Alike, Items, Keys};
 use super::{AgeLimit, Patience, ReadOptions, Reading, Service};
 use crate::audit::{AuditLogFailed, Closed};
 use crate::authorizer;
+use crate::session::CallFailed;
 use claviger_core::audit::{AuditRecord, OutcomeWord};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Digest, KeyName, TxnId};
-use claviger_core::policy::{Caller, DeniedRecord, Operation, Unauthenticated};
+use claviger_core::policy::{Caller, DeniedRecord, Operation, Rule, Unauthenticated, Who};
 use claviger_core::record::View as _;
 use claviger_core::{buggify, mutation};
 use claviger_env::runtime::{self, Instant};
@@ -238,6 +239,12 @@ impl RequestContext {
         }
         let who = self.caller.as_ref().map_or_else(|_| "you".to_owned(), |caller| caller.identity().to_string());
         let (call, notes) = (self.operation.word(), self.notes.lock());
+        if let Some(Who::ObjectUsers(right)) = Rule::of(self.operation).map(|rule| rule.who) {
+            return format!(
+                "denied: {who} may not call {call}: that needs the right `{}` to the tenant's objects",
+                right.word()
+            );
+        }
         match (&notes.keys.resource, &notes.keys.destination) {
             (Some(key), None) => format!("denied: {who} may not call {call} for {key}, or there is no such key"),
             (Some(key), Some(to)) => {
@@ -413,6 +420,19 @@ impl RequestContext {
         };
         self.took(now);
         Audited { answer, written: outcome }
+    }
+
+    /// As [`RequestContext::close`], with a message that names the caller or the key.
+    pub async fn finish<T>(self, answer: Result<T, Error>) -> Result<T, CallFailed> {
+        let words = match &answer {
+            Err(Error::Denied) => Some(self.denial()),
+            Err(Error::InvalidRequest(refused)) => self.names_key(refused),
+            Ok(_) | Err(_) => None,
+        };
+        self.close(answer).await.into_inner().map_err(|error| {
+            // If writing the audit record failed, the error is another one, and `words` do not describe it.
+            CallFailed { words: words.filter(|_| matches!(error, Error::Denied | Error::InvalidRequest(_))), error }
+        })
     }
 
     /// Measures how long the request took until `now`.

@@ -5,6 +5,7 @@ use crate::audit::{NamedRecord, SearchRequest, Searched, TailRequest, about_key}
 use claviger_core::audit::{Position, RecordFilter, ResourceTag};
 use claviger_core::codec::Canonical;
 use claviger_core::name::{Digest, Identity};
+use claviger_core::object::ObjectPath;
 use claviger_core::policy::Operation;
 use claviger_core::time::UnixMs;
 use claviger_proto::v1;
@@ -21,6 +22,7 @@ pub(in crate::api) fn tail_audit(req: v1::TailAuditRequest) -> Parsed<TailReques
 fn search_audit(req: v1::AuditSearch) -> Parsed<SearchRequest> {
     let about = match (req.key.as_str(), req.role.as_str()) {
         ("", "") => Vec::new(),
+        (object, "") if object.parse::<ObjectPath>().is_ok() => vec![object.to_owned()],
         (key, "") => about_key(&named("search.key", key)?),
         ("", role) => vec![named::<Identity>("search.role", role)?.to_string()],
         (_, _) => return Err(wanted("a key or an identity: not both")),

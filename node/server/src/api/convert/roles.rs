@@ -2,10 +2,11 @@
 
 use super::{Parsed, array, named, rows, stamp, wanted};
 use crate::service::{DeleteRoleRequest, RequestStamp, RoleAt, RolePage, SetRoleRequest};
+use claviger_core::audit::subject;
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{Role, RoleCursor};
 use claviger_core::error::InvalidRequest;
-use claviger_core::name::{Identity, KeyHash, KeyName, Segment};
+use claviger_core::name::{Identity, KeyHash, KeyName};
 use claviger_core::policy::{GRANTS_MAX, KeyGrant, RoleKind, RoleSet, Use, UseSet};
 use claviger_proto::v1;
 
@@ -39,12 +40,23 @@ fn grant(grant: &v1::KeyGrant) -> Parsed<KeyGrant> {
         (Use::Decrypt, grant.decrypt),
         (Use::Sign, grant.sign),
         (Use::Verify, grant.verify),
+        (Use::Manage, grant.manage),
+        (Use::CreateObjects, grant.create_objects),
+        (Use::UseObjects, grant.use_objects),
+        (Use::ExportObjects, grant.export_objects),
+        (Use::DestroyObjects, grant.destroy_objects),
     ];
     let uses: UseSet = asked.into_iter().filter_map(|(usage, is_asked)| is_asked.then_some(usage)).collect();
     if uses.is_empty() {
         return Err(wanted("at least one right for every key"));
     }
-    if let Some(tenant) = grant.key.strip_suffix("/keys/*") {
+    let objects = grant.key.strip_suffix("/objects/*");
+    if uses.iter().any(|usage| usage.is_for_objects() != objects.is_some()) {
+        return Err(wanted(
+            "create, use, export and destroy for tenants/{tenant}/objects/*, and the other rights for keys",
+        ));
+    }
+    if let Some(tenant) = objects.or(grant.key.strip_suffix("/keys/*")) {
         let tenant = tenant.strip_prefix("tenants/").ok_or(wanted("tenants/{tenant}/keys/{key}, or /keys/*"))?;
         return Ok(KeyGrant { tenant: named("role.keys.key", tenant)?, key: None, uses });
     }
@@ -64,11 +76,16 @@ fn role_out((role, revision): RoleAt) -> v1::Role {
         .into()
     };
     let grant = |grant: &KeyGrant| v1::KeyGrant {
-        key: format!("tenants/{}/keys/{}", grant.tenant, grant.key.as_ref().map_or("*", Segment::as_str)),
+        key: subject::granted(grant),
         encrypt: grant.allows(Use::Encrypt),
         decrypt: grant.allows(Use::Decrypt),
         sign: grant.allows(Use::Sign),
         verify: grant.allows(Use::Verify),
+        manage: grant.allows(Use::Manage),
+        create_objects: grant.allows(Use::CreateObjects),
+        use_objects: grant.allows(Use::UseObjects),
+        export_objects: grant.allows(Use::ExportObjects),
+        destroy_objects: grant.allows(Use::DestroyObjects),
     };
     v1::Role {
         identity: role.identity.to_string(),

@@ -42,7 +42,14 @@ impl TestNode {
     /// Here `app` has every right to every key.
     pub(super) async fn with_all_rights() -> TestNode {
         let node = TestNode::found().await;
-        let keys = vec![v1::KeyGrant { key: key("*"), encrypt: true, decrypt: true, sign: true, verify: true }];
+        let keys = vec![v1::KeyGrant {
+            key: key("*"),
+            encrypt: true,
+            decrypt: true,
+            sign: true,
+            verify: true,
+            ..Default::default()
+        }];
         let role = v1::Role {
             identity: node.app.identity.to_string(),
             kinds: vec![v1::RoleKind::KeyUser.into()],

@@ -197,15 +197,23 @@ impl Unnamed {
             Named::Key(key) => {
                 self.try_name(keyring, key.to_string(), names);
                 self.try_rights(keyring, &key.to_string(), names);
-                let all = subject::keys_of(&key.tenant);
-                if self.tenants.insert(all.clone()) {
-                    self.try_rights(keyring, &all, names);
-                    self.try_name(keyring, all, names);
-                }
+                self.try_tenant(keyring, subject::keys_of(&key.tenant), names);
+            }
+            Named::Object(path) => {
+                self.try_name(keyring, path.to_string(), names);
+                self.try_tenant(keyring, subject::objects_of(&path.tenant), names);
             }
             Named::Holder(identity) => self.try_name(keyring, identity.to_string(), names),
             Named::Grant(grant) => self.try_rights(keyring, &subject::granted(grant), names),
             Named::Certificate(key) => self.try_name(keyring, subject::certificate(key), names),
+        }
+    }
+
+    /// `all`: the text for all keys or all objects of a tenant.
+    fn try_tenant(&mut self, keyring: &Keyring, all: String, names: &mut TagNames) {
+        if self.tenants.insert(all.clone()) {
+            self.try_rights(keyring, &all, names);
+            self.try_name(keyring, all, names);
         }
     }
 

@@ -1,0 +1,170 @@
+//! AES and HMAC without a format of ours, for managed objects. CBC does not authenticate, and a caller can repeat a nonce: keys never
+//! come here.
+
+use super::{NONCE_BYTES, TAG_BYTES};
+use crate::algorithm::Hash;
+use crate::ciphertext::PLAINTEXT_BYTES_MAX;
+use crate::drbg::Fresh;
+use crate::error::InvalidRequest::{self, BadField, FieldTooLong, Undecryptable};
+use crate::object::{AES, ObjectRecord, ObjectUse};
+use crate::secret::SecretBytes;
+use aws_lc_rs::cipher::{self, DecryptionContext, EncryptionContext, UnboundCipherKey};
+use aws_lc_rs::{aead, digest, hmac};
+
+const BLOCK_BYTES: usize = 16;
+const NOT_AES: InvalidRequest = InvalidRequest::Unmet("the object is not an AES key of 128, 192 or 256 bits");
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CipherMode {
+    /// The tag of 16 bytes follows the ciphertext.
+    Gcm,
+    CbcPkcs7,
+    /// Without padding.
+    Cbc,
+}
+
+impl CipherMode {
+    pub fn iv_bytes(self) -> usize {
+        if self == CipherMode::Gcm { NONCE_BYTES } else { BLOCK_BYTES }
+    }
+}
+
+pub struct CipherInput {
+    pub mode: CipherMode,
+    /// For an encryption it may be empty, and is then drawn at random.
+    pub iv: Vec<u8>,
+    pub associated_data: Vec<u8>,
+    pub data: SecretBytes,
+}
+
+pub struct RawCiphertext {
+    pub ciphertext: Vec<u8>,
+    pub iv: Vec<u8>,
+}
+
+pub struct MacInput {
+    /// None for the hash that the object's algorithm names.
+    pub hash: Option<Hash>,
+    pub data: Vec<u8>,
+    /// A MAC to verify.
+    pub expected: Option<Vec<u8>>,
+}
+
+enum Cipher {
+    Gcm(aead::LessSafeKey, aead::Nonce),
+    Cbc(UnboundCipherKey, [u8; BLOCK_BYTES]),
+}
+
+impl Cipher {
+    fn new(
+        object: &ObjectRecord,
+        key: &SecretBytes,
+        input: &CipherInput,
+        iv: &[u8],
+        data_bytes_max: usize,
+    ) -> Result<Cipher, InvalidRequest> {
+        if input.data.size_bytes() > data_bytes_max {
+            return Err(FieldTooLong("data", data_bytes_max));
+        }
+        if input.associated_data.len() > PLAINTEXT_BYTES_MAX {
+            return Err(FieldTooLong("associated_data", PLAINTEXT_BYTES_MAX));
+        }
+        let (gcm, block) = match (object.spec.algorithm, key.size_bytes()) {
+            (AES, 16) => (&aead::AES_128_GCM, &cipher::AES_128),
+            (AES, 24) => (&aead::AES_192_GCM, &cipher::AES_192),
+            (AES, 32) => (&aead::AES_256_GCM, &cipher::AES_256),
+            _ => return Err(NOT_AES),
+        };
+        if input.mode == CipherMode::Gcm {
+            let nonce =
+                aead::Nonce::try_assume_unique_for_key(iv).map_err(|_| BadField("iv", "must have 12 bytes for GCM"))?;
+            return Ok(Cipher::Gcm(
+                aead::LessSafeKey::new(aead::UnboundKey::new(gcm, key.expose()).map_err(|_| NOT_AES)?),
+                nonce,
+            ));
+        }
+        if !input.associated_data.is_empty() {
+            return Err(BadField("associated_data", "is only for GCM"));
+        }
+        let iv = iv.try_into().map_err(|_| BadField("iv", "must have 16 bytes for CBC"))?;
+        Ok(Cipher::Cbc(UnboundCipherKey::new(block, key.expose()).map_err(|_| NOT_AES)?, iv))
+    }
+}
+
+pub fn encrypt(
+    object: &ObjectRecord,
+    key: &SecretBytes,
+    input: &CipherInput,
+    draw: Fresh<BLOCK_BYTES>,
+) -> Result<RawCiphertext, InvalidRequest> {
+    object.check_use(ObjectUse::Encrypt)?;
+    let iv = if input.iv.is_empty() { draw.spend()[..input.mode.iv_bytes()].to_vec() } else { input.iv.clone() };
+    let cipher = Cipher::new(object, key, input, &iv, PLAINTEXT_BYTES_MAX)?;
+    // With room for the padding: a buffer that grows leaves a copy of the plaintext behind.
+    let mut data = Vec::with_capacity(input.data.size_bytes() + BLOCK_BYTES);
+    data.extend_from_slice(input.data.expose());
+    let done = match cipher {
+        Cipher::Gcm(key, nonce) => {
+            key.seal_in_place_append_tag(nonce, aead::Aad::from(&input.associated_data), &mut data)
+        }
+        Cipher::Cbc(key, iv) if input.mode == CipherMode::Cbc => cipher::EncryptingKey::cbc(key)
+            .and_then(|key| key.less_safe_encrypt(&mut data, EncryptionContext::Iv128(iv.into())).map(drop)),
+        Cipher::Cbc(key, iv) => cipher::PaddedBlockEncryptingKey::cbc_pkcs7(key)
+            .and_then(|key| key.less_safe_encrypt(&mut data, EncryptionContext::Iv128(iv.into())).map(drop)),
+    };
+    let data = SecretBytes::take(data);
+    done.map_err(|_| BadField("data", "must be a multiple of 16 bytes without padding"))?;
+    Ok(RawCiphertext { ciphertext: data.expose_owned(), iv })
+}
+
+pub fn decrypt(object: &ObjectRecord, key: &SecretBytes, input: &CipherInput) -> Result<SecretBytes, InvalidRequest> {
+    object.check_use(ObjectUse::Decrypt)?;
+    let cipher = Cipher::new(object, key, input, &input.iv, PLAINTEXT_BYTES_MAX + TAG_BYTES)?;
+    let mut data = zeroize::Zeroizing::new(input.data.expose().to_vec());
+    let plaintext = match cipher {
+        Cipher::Gcm(key, nonce) => key.open_in_place(nonce, aead::Aad::from(&input.associated_data), &mut data),
+        Cipher::Cbc(..) if !data.len().is_multiple_of(BLOCK_BYTES) => return Err(Undecryptable),
+        Cipher::Cbc(key, iv) if input.mode == CipherMode::Cbc => {
+            cipher::DecryptingKey::cbc(key).and_then(|key| key.decrypt(&mut data, DecryptionContext::Iv128(iv.into())))
+        }
+        Cipher::Cbc(key, iv) => cipher::PaddedBlockDecryptingKey::cbc_pkcs7(key)
+            .and_then(|key| key.decrypt(&mut data, DecryptionContext::Iv128(iv.into()))),
+    };
+    plaintext.map(|plaintext| SecretBytes::take(plaintext.to_vec())).map_err(|_| Undecryptable)
+}
+
+/// The hash of an HMAC algorithm, by KMIP's number.
+pub fn hash_of_hmac(algorithm: u32) -> Option<Hash> {
+    [Hash::Sha256, Hash::Sha384, Hash::Sha512].get(algorithm.checked_sub(9)? as usize).copied()
+}
+
+fn hmac_of(hash: Hash) -> hmac::Algorithm {
+    match hash {
+        Hash::Sha256 => hmac::HMAC_SHA256,
+        Hash::Sha384 => hmac::HMAC_SHA384,
+        Hash::Sha512 => hmac::HMAC_SHA512,
+    }
+}
+
+/// # Errors
+/// `BadSignature` if the MAC is not the expected one.
+pub fn mac(object: &ObjectRecord, key: &SecretBytes, input: &MacInput) -> Result<Vec<u8>, InvalidRequest> {
+    object.check_use(if input.expected.is_some() { ObjectUse::MacVerify } else { ObjectUse::MacGenerate })?;
+    if input.data.len() > PLAINTEXT_BYTES_MAX {
+        return Err(FieldTooLong("data", PLAINTEXT_BYTES_MAX));
+    }
+    let hash = input.hash.or(hash_of_hmac(object.spec.algorithm)).ok_or(NOT_HMAC)?;
+    let key = hmac::Key::new(hmac_of(hash), key.expose());
+    match &input.expected {
+        Some(mac) => {
+            hmac::verify(&key, &input.data, mac).map(|()| mac.clone()).map_err(|_| InvalidRequest::BadSignature)
+        }
+        None => Ok(hmac::sign(&key, &input.data).as_ref().to_vec()),
+    }
+}
+
+pub const NOT_HMAC: InvalidRequest = BadField("algorithm", "must be HMAC with SHA-256, SHA-384 or SHA-512");
+
+pub fn hash(hash: Hash, data: &[u8]) -> Vec<u8> {
+    digest::digest(hmac_of(hash).digest_algorithm(), data).as_ref().to_vec()
+}

@@ -1,0 +1,285 @@
+//! Operations on managed objects. Each has a record, a record of its material, and one for each of its names. The record of a destroyed
+//! object moves out of its tenant's collection: searches no longer pass over it, and the audit log can still name it.
+
+use super::draft::Draft;
+use super::{Decision, PAGE_BYTES_MAX, TxnContext, TxnMetadata};
+use crate::codec::Canonical;
+use crate::drbg::Drbg;
+use crate::error::{Error, InternalError, InvalidRequest};
+use crate::name::{ObjectId, Segment};
+use crate::object::{
+    AES, FRAME_BYTES_MAX, MATERIAL_BYTES_MAX, NAME_BYTES_MAX, ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord,
+    ObjectSpec, ObjectState,
+};
+use crate::policy::{
+    Action, ActivateObject, CreateObject, DestroyObject, ListObjects, Permit, RegisterObject, RevokeObject,
+    UpdateObject,
+};
+use crate::record::{Collection, RecordKey, Table};
+use crate::secret::{Secret, SecretBytes};
+
+const GENERATED_BYTES_MAX: usize = 128;
+
+#[derive(Clone, Debug)]
+pub struct NewObject {
+    pub spec: ObjectSpec,
+    pub metadata: ObjectMetadata,
+    pub active: bool,
+}
+
+type Decided = Result<Decision<ObjectRecord>, Error>;
+
+/// Generates a symmetric key.
+pub fn create_object(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<CreateObject>,
+    id: ObjectId,
+    new: &NewObject,
+    stamp: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Decided {
+    let bits = new.spec.length_bits as usize;
+    let fits = match (new.spec.kind, new.spec.algorithm) {
+        // 512 bits: two keys for XTS.
+        (ObjectKind::SymmetricKey, AES) => [128, 192, 256, 512].contains(&bits),
+        // HMAC, Blowfish to Twofish, ChaCha20: any random bytes are a key.
+        (ObjectKind::SymmetricKey, 0x07..=0x0b | 0x10..=0x19 | 0x1c | 0x1e) => {
+            bits.is_multiple_of(8) && (16..=GENERATED_BYTES_MAX).contains(&(bits / 8))
+        }
+        _ => return Err(InvalidRequest::BadField("algorithm", "must be that of a symmetric key, such as AES").into()),
+    };
+    if !fits {
+        return Err(InvalidRequest::BadField("length_bits", "does not suit the algorithm: try 256").into());
+    }
+    let material = SecretBytes::take(Secret::<GENERATED_BYTES_MAX>::of(drbg.fresh()).expose()[..bits / 8].to_vec());
+    store(txn_ctx, &permit, id, new, &material, stamp, drbg)
+}
+
+pub fn register_object(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<RegisterObject>,
+    id: ObjectId,
+    new: &NewObject,
+    material: &SecretBytes,
+    stamp: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Decided {
+    store(txn_ctx, &permit, id, new, material, stamp, drbg)
+}
+
+fn store<A: Action<On = Segment>>(
+    txn_ctx: &TxnContext<'_>,
+    permit: &Permit<A>,
+    id: ObjectId,
+    new: &NewObject,
+    material: &SecretBytes,
+    stamp: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Decided {
+    if !(1..=MATERIAL_BYTES_MAX).contains(&material.size_bytes()) {
+        return Err(InvalidRequest::BadField("material", "must have 1 byte to 32 KiB").into());
+    }
+    if new.spec.frame.len() > FRAME_BYTES_MAX {
+        return Err(InvalidRequest::FieldTooLong("the object without its material", FRAME_BYTES_MAX).into());
+    }
+    txn_ctx.accepts_keys()?;
+    let (path, now) = (ObjectPath { tenant: permit.on().clone(), id }, txn_ctx.date());
+    if read_object(txn_ctx, &path)?.is_some() {
+        return Err(InternalError("a random object id was drawn twice").into());
+    }
+    let history = new.active.then_some((ObjectState::Active, now)).into_iter().collect();
+    let mut object = ObjectRecord {
+        path,
+        spec: new.spec.clone(),
+        metadata: ObjectMetadata::default(),
+        created: now,
+        updated: now,
+        history,
+    };
+    let mut draft = Draft::by(txn_ctx, permit);
+    set_metadata(txn_ctx, &mut draft, &mut object, new.metadata.clone(), drbg)?;
+    draft.rely(&txn_ctx.keyring.buckets_record());
+    let sealed = txn_ctx.wrapping_keys.seal_object(&object, material, drbg.fresh());
+    draft.put_sealed(txn_ctx.keyring.object_material_record(&object.path), &sealed, drbg);
+    written(txn_ctx, draft, object, stamp, drbg)
+}
+
+pub fn update_object(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<UpdateObject>,
+    edit: impl FnOnce(&mut ObjectMetadata) -> Result<(), InvalidRequest>,
+    stamp: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Decided {
+    let (mut draft, mut object) = (Draft::by(txn_ctx, &permit), present(txn_ctx, permit.on())?);
+    let mut metadata = object.metadata.clone();
+    edit(&mut metadata)?;
+    set_metadata(txn_ctx, &mut draft, &mut object, metadata, drbg)?;
+    written(txn_ctx, draft, object, stamp, drbg)
+}
+
+pub fn activate_object(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<ActivateObject>,
+    stamp: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Decided {
+    advance(txn_ctx, &permit, ObjectState::Active, stamp, drbg)
+}
+
+pub fn revoke_object(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<RevokeObject>,
+    compromised: bool,
+    stamp: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Decided {
+    let state = if compromised { ObjectState::Compromised } else { ObjectState::Deactivated };
+    advance(txn_ctx, &permit, state, stamp, drbg)
+}
+
+/// The same state again is no error: KMIP has no request ids, so a client repeats a call whose answer was lost.
+fn advance<A: Action<On = ObjectPath>>(
+    txn_ctx: &TxnContext<'_>,
+    permit: &Permit<A>,
+    state: ObjectState,
+    stamp: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Decided {
+    let mut object = present(txn_ctx, permit.on())?;
+    if object.state() > state {
+        return Err(InvalidRequest::Unmet("the object is revoked, and that cannot be undone").into());
+    }
+    if object.state() < state {
+        object.history.push((state, txn_ctx.date()));
+    }
+    written(txn_ctx, Draft::by(txn_ctx, permit), object, stamp, drbg)
+}
+
+/// Deletes the material at once, as KMIP demands, and frees the names.
+pub fn destroy_object(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<DestroyObject>,
+    stamp: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Decided {
+    let (mut draft, mut object) = (Draft::by(txn_ctx, &permit), present(txn_ctx, permit.on())?);
+    if object.state() == ObjectState::Active {
+        return Err(InvalidRequest::Unmet("the object is active: revoke it first").into());
+    }
+    for name in &object.metadata.names {
+        draft.delete(txn_ctx.keyring.object_name_record(&object.path.tenant, name));
+    }
+    draft.delete(txn_ctx.keyring.object_record(&object.path));
+    draft.delete(txn_ctx.keyring.object_material_record(&object.path));
+    draft.put_sealed(RecordKey::last_destruction(), &[], drbg);
+    object.metadata.attributes.clear();
+    object.spec.frame.clear();
+    object.history.push((ObjectState::Destroyed, txn_ctx.date()));
+    written(txn_ctx, draft, object, stamp, drbg)
+}
+
+fn set_metadata(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut Draft<'_, '_>,
+    object: &mut ObjectRecord,
+    new: ObjectMetadata,
+    drbg: &mut Drbg,
+) -> Result<(), Error> {
+    new.check()?;
+    let place = |name: &String| txn_ctx.keyring.object_name_record(&object.path.tenant, name);
+    for added in new.names.iter().filter(|name| !object.metadata.names.contains(name)).map(place) {
+        if txn_ctx.view.record(&added).is_some() {
+            return Err(InvalidRequest::AlreadyExists.into());
+        }
+        draft.put_sealed(added, &object.path.id.0, drbg);
+    }
+    object.metadata.names.iter().filter(|name| !new.names.contains(name)).for_each(|name| draft.delete(place(name)));
+    object.metadata = new;
+    Ok(())
+}
+
+fn written(
+    txn_ctx: &TxnContext<'_>,
+    mut draft: Draft<'_, '_>,
+    mut object: ObjectRecord,
+    stamp: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Decided {
+    object.updated = txn_ctx.date();
+    let place = match object.state() {
+        ObjectState::Destroyed => txn_ctx.keyring.destroyed_object_record(&object.path),
+        _ => txn_ctx.keyring.object_record(&object.path),
+    };
+    let bytes = object.to_bytes();
+    draft.put_sealed(place, &bytes, drbg);
+    Ok(draft.finish(stamp, &bytes, object, drbg))
+}
+
+/// Also finds a destroyed object.
+pub fn read_object(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> Result<Option<ObjectRecord>, InternalError> {
+    let read = |place| Ok(txn_ctx.sealed_records().read(txn_ctx.view, &place)?.map(|(object, _)| object));
+    match read(txn_ctx.keyring.object_record(path))? {
+        None => read(txn_ctx.keyring.destroyed_object_record(path)),
+        found => Ok(found),
+    }
+}
+
+fn present(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> Result<ObjectRecord, Error> {
+    let found = read_object(txn_ctx, path)?.filter(|object| object.state() != ObjectState::Destroyed);
+    Ok(found.ok_or(InvalidRequest::NotFound)?)
+}
+
+/// The object of the permit, with its material.
+pub fn open_object<A: Action<On = ObjectPath>>(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<A>,
+) -> Result<(ObjectRecord, SecretBytes), Error> {
+    const LOST: InternalError = InternalError("the material of an object is missing or does not open");
+    let (object, place) = (present(txn_ctx, permit.on())?, txn_ctx.keyring.object_material_record(permit.on()));
+    let sealed = txn_ctx.sealed_records().open(&place, &txn_ctx.view.record(&place).ok_or(LOST)?)?;
+    let material = txn_ctx.wrapping_keys.open_object(&object, sealed.expose()).ok_or(LOST)?;
+    Ok((object, material))
+}
+
+/// Which objects of a tenant to list.
+#[derive(Clone)]
+pub enum ObjectQuery {
+    Named(String),
+    /// At most this many, in an order without meaning, after the page that ended there.
+    Page(usize, Option<[u8; 32]>),
+}
+
+pub struct ObjectList {
+    pub objects: Vec<ObjectRecord>,
+    /// Where the next page begins, if there may be one.
+    pub next: Option<[u8; 32]>,
+}
+
+pub fn list_objects(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<ListObjects>,
+    query: &ObjectQuery,
+) -> Result<ObjectList, Error> {
+    let (tenant, sealed, mut objects) = (permit.spend(), txn_ctx.sealed_records(), Vec::new());
+    match query {
+        ObjectQuery::Named(name) if name.len() > NAME_BYTES_MAX => {}
+        ObjectQuery::Named(name) => {
+            if let Some((id, _)) = sealed.read(txn_ctx.view, &txn_ctx.keyring.object_name_record(&tenant, name))? {
+                objects.push(present(txn_ctx, &ObjectPath { tenant, id })?);
+            }
+        }
+        ObjectQuery::Page(limit, after) => {
+            let (all, mut bytes) =
+                (Collection { table: Table::Material, tenant: txn_ctx.keyring.tenant_tag(&tenant) }, 0);
+            for (place, record) in txn_ctx.view.members(&all, *after, *limit) {
+                objects.push(sealed.value(&place, &record)?);
+                bytes += record.value.len();
+                if objects.len() == *limit || bytes >= PAGE_BYTES_MAX {
+                    return Ok(ObjectList { objects, next: Some(place.tag) });
+                }
+            }
+        }
+    }
+    Ok(ObjectList { objects, next: None })
+}

@@ -1,0 +1,230 @@
+//! Managed objects, as KMIP has them: raw keys and secrets that a client brings or fetches. They are stored apart from keys, and no key
+//! becomes an object. Numbers of kinds, states, algorithms and usages are those of KMIP 1.4 §9.1.3.
+
+use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::error::{InvalidRequest, words};
+use crate::name::{BadName, ObjectId, Segment};
+use crate::time::UnixMs;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+pub const MATERIAL_BYTES_MAX: usize = 32 << 10;
+pub const NAMES_MAX: usize = 8;
+pub const NAME_BYTES_MAX: usize = 255;
+pub const ATTRIBUTES_MAX: usize = 64;
+/// 1 KiB, and the tag, type and length that KMIP puts before it.
+pub const ATTRIBUTE_BYTES_MAX: usize = 1_032;
+/// Names and values of all attributes of one object.
+pub const ATTRIBUTES_BYTES_MAX: usize = 16 << 10;
+pub const FRAME_BYTES_MAX: usize = 2 << 10;
+
+pub const AES: u32 = 3;
+
+const FORMAT: u16 = 1;
+
+words! {
+    ObjectKind {
+        Certificate = 1 "certificate",
+        SymmetricKey = 2 "symmetric_key",
+        PublicKey = 3 "public_key",
+        PrivateKey = 4 "private_key",
+        SplitKey = 5 "split_key",
+        SecretData = 7 "secret_data",
+        Opaque = 8 "opaque",
+    }
+}
+
+impl ObjectKind {
+    pub fn from_number(number: i64) -> Option<ObjectKind> {
+        ObjectKind::ALL.iter().copied().find(|kind| *kind as i64 == number)
+    }
+}
+
+words! {
+    /// NIST SP 800-57 part 1 §7. An object never returns to an earlier state.
+    ObjectState {
+        PreActive = 1 "pre_active",
+        Active = 2 "active",
+        Deactivated = 3 "deactivated",
+        Compromised = 4 "compromised",
+        Destroyed = 5 "destroyed",
+    }
+}
+
+/// What a node does with an object for a caller. The number is its bit in a usage mask.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ObjectUse {
+    Encrypt = 0x4,
+    Decrypt = 0x8,
+    MacGenerate = 0x80,
+    MacVerify = 0x100,
+}
+
+/// `tenants/{tenant}/objects/{id}`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObjectPath {
+    pub tenant: Segment,
+    pub id: ObjectId,
+}
+
+impl FromStr for ObjectPath {
+    type Err = BadName;
+    fn from_str(s: &str) -> Result<Self, BadName> {
+        let bad = BadName("tenants/{tenant}/objects/{32 hexadecimal digits}");
+        let (tenant, id) = s.strip_prefix("tenants/").and_then(|rest| rest.split_once("/objects/")).ok_or(bad)?;
+        Ok(ObjectPath { tenant: tenant.parse()?, id: id.parse().map_err(|_| bad)? })
+    }
+}
+
+impl fmt::Display for ObjectPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "tenants/{}/objects/{}", self.tenant, self.id)
+    }
+}
+
+/// What an object is. It never changes, and the seal of the material is bound to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObjectSpec {
+    pub kind: ObjectKind,
+    /// 0 for none.
+    pub algorithm: u32,
+    /// 0 for none.
+    pub length_bits: u32,
+    /// 0 allows every use: MongoDB's drivers send that.
+    pub usage: u32,
+    /// The client has encrypted the material under another key, so a node cannot use it.
+    pub wrapped: bool,
+    /// The structure that a KMIP client sent around the material, and expects around it again. Empty for raw bytes.
+    pub frame: Vec<u8>,
+}
+
+impl ObjectSpec {
+    pub fn raw(kind: ObjectKind, algorithm: u32, length_bits: u32, usage: u32) -> ObjectSpec {
+        ObjectSpec { kind, algorithm, length_bits, usage, wrapped: false, frame: Vec::new() }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObjectAttribute {
+    pub name: String,
+    /// Not interpreted here.
+    pub value: Vec<u8>,
+}
+
+/// What clients can change of an object.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ObjectMetadata {
+    /// Each belongs to one object of the tenant.
+    pub names: Vec<String>,
+    pub attributes: Vec<ObjectAttribute>,
+}
+
+impl ObjectMetadata {
+    pub fn check(&self) -> Result<(), InvalidRequest> {
+        let is_name = |name: &String| (1..=NAME_BYTES_MAX).contains(&name.len());
+        let ObjectMetadata { names, attributes } = self;
+        if names.len() > NAMES_MAX || !names.iter().all(is_name) || BTreeSet::from_iter(names).len() < names.len() {
+            return Err(InvalidRequest::BadField("names", "must be at most 8 different texts of 1 to 255 bytes"));
+        }
+        let bytes: usize = attributes.iter().map(|one| one.name.len() + one.value.len()).sum();
+        let each_fits = attributes.iter().all(|one| is_name(&one.name) && one.value.len() <= ATTRIBUTE_BYTES_MAX);
+        if attributes.len() > ATTRIBUTES_MAX || bytes > ATTRIBUTES_BYTES_MAX || !each_fits {
+            return Err(InvalidRequest::BadField(
+                "attributes",
+                "must be at most 64, each with a name and 1 KiB at most, 16 KiB in all",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// An object without its material.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObjectRecord {
+    pub path: ObjectPath,
+    pub spec: ObjectSpec,
+    pub metadata: ObjectMetadata,
+    pub created: UnixMs,
+    pub updated: UnixMs,
+    /// The states after `PreActive` that it has entered, in their order.
+    pub history: Vec<(ObjectState, UnixMs)>,
+}
+
+impl ObjectRecord {
+    pub fn state(&self) -> ObjectState {
+        self.history.last().map_or(ObjectState::PreActive, |(state, _)| *state)
+    }
+
+    /// Only an active key protects new data. A revoked one still decrypts and verifies.
+    pub fn check_use(&self, usage: ObjectUse) -> Result<(), InvalidRequest> {
+        let protects = matches!(usage, ObjectUse::Encrypt | ObjectUse::MacGenerate);
+        Err(InvalidRequest::Unmet(match self.state() {
+            _ if self.spec.kind != ObjectKind::SymmetricKey || self.spec.wrapped => {
+                "the object is not a symmetric key that the node can read"
+            }
+            _ if self.spec.usage != 0 && self.spec.usage & usage as u32 == 0 => {
+                "the usage mask of the object does not allow this"
+            }
+            ObjectState::PreActive => "the object is not active yet: activate it",
+            ObjectState::Active => return Ok(()),
+            _ if protects => "the object is revoked: it only decrypts and verifies",
+            _ => return Ok(()),
+        }))
+    }
+}
+
+impl Canonical for ObjectSpec {
+    fn write(&self, w: &mut Writer) {
+        w.u8(self.kind as u8)
+            .u32(self.algorithm)
+            .u32(self.length_bits)
+            .u32(self.usage)
+            .bool(self.wrapped)
+            .lp(&self.frame);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let raw = ObjectSpec::raw(ObjectKind::read(r)?, r.u32()?, r.u32()?, r.u32()?);
+        Ok(ObjectSpec { wrapped: r.bool()?, frame: r.lp(FRAME_BYTES_MAX)?.to_vec(), ..raw })
+    }
+}
+
+impl Canonical for ObjectAttribute {
+    fn write(&self, w: &mut Writer) {
+        w.lp(self.name.as_bytes()).lp(&self.value);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(ObjectAttribute { name: r.text(NAME_BYTES_MAX)?.into(), value: r.lp(ATTRIBUTE_BYTES_MAX)?.to_vec() })
+    }
+}
+
+impl Canonical for (ObjectState, UnixMs) {
+    fn write(&self, w: &mut Writer) {
+        w.u8(self.0 as u8).u64(self.1.0);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok((ObjectState::read(r)?, UnixMs(r.u64()?)))
+    }
+}
+
+impl Canonical for ObjectRecord {
+    fn write(&self, w: &mut Writer) {
+        w.u16(FORMAT).lp(self.path.tenant.as_str().as_bytes()).raw(&self.path.id.0);
+        self.spec.write(w);
+        w.u8(u8::try_from(self.metadata.names.len()).expect("names are bounded"));
+        for name in &self.metadata.names {
+            w.lp(name.as_bytes());
+        }
+        w.list(&self.metadata.attributes).u64(self.created.0).u64(self.updated.0).list(&self.history);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        if r.u16()? != FORMAT {
+            return Err(Malformed::Unknown);
+        }
+        let (path, spec) = (ObjectPath { tenant: Segment::read(r)?, id: ObjectId::read(r)? }, ObjectSpec::read(r)?);
+        let names = (0..r.u8()?).map(|_| r.text(NAME_BYTES_MAX).map(String::from)).collect::<Result<_, _>>()?;
+        let metadata = ObjectMetadata { names, attributes: r.list(ATTRIBUTES_MAX)? };
+        let (created, updated) = (UnixMs(r.u64()?), UnixMs(r.u64()?));
+        Ok(ObjectRecord { path, spec, metadata, created, updated, history: r.list(ObjectState::ALL.len())? })
+    }
+}

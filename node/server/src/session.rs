@@ -1,0 +1,76 @@
+//! How other protocols than our own gRPC call the service. They translate; it authorises, acts and records as for every caller.
+
+use crate::api::Connection;
+use crate::service::{RequestContext, Service};
+use claviger_core::error::Error;
+use claviger_core::policy::{Caller, Operation, SealView};
+use claviger_core::time::UnixMs;
+use std::sync::Arc;
+
+/// Makes one call for a [`Session`], and writes its audit record before it yields the answer.
+///
+/// `call!(session, Encrypt, |service, ctx| service.encrypt(ctx, request).await)`
+#[macro_export]
+macro_rules! call {
+    ($session:expr, $operation:ident, |$service:ident, $ctx:ident| $work:expr) => {{
+        let ($service, begun) = $session.begin(::claviger_core::policy::Operation::$operation);
+        let answer = async {
+            let $ctx = begun.known()?;
+            $work
+        };
+        let answer = answer.await;
+        begun.finish(answer).await
+    }};
+}
+
+/// The service, and the client of one connection.
+#[derive(Clone)]
+pub struct Session {
+    pub service: Arc<Service>,
+    pub connection: Connection,
+}
+
+impl Session {
+    /// For [`call!`].
+    pub fn begin(&self, operation: Operation) -> (&Service, RequestContext) {
+        (&self.service, self.service.attempt(self.connection.caller(), operation))
+    }
+
+    pub fn caller(&self) -> Result<Caller, CallFailed> {
+        Ok(self.connection.caller()?)
+    }
+
+    pub fn seal_view(&self) -> SealView {
+        self.service.seal_view()
+    }
+
+    /// False if the node is sealed, cannot write its audit log, or reaches no majority.
+    pub async fn is_healthy(&self) -> bool {
+        self.service.is_healthy().await
+    }
+
+    /// This node's own clock.
+    pub fn now(&self) -> UnixMs {
+        self.service.env.clock.now()
+    }
+}
+
+/// The error of a call, and a better message for it if the call has one.
+#[derive(Debug)]
+pub struct CallFailed {
+    pub error: Error,
+    pub(crate) words: Option<String>,
+}
+
+impl CallFailed {
+    /// For the caller. It names the key, and repeats nothing else that the caller sent.
+    pub fn message(&self) -> String {
+        self.words.clone().unwrap_or_else(|| self.error.to_string())
+    }
+}
+
+impl<E: Into<Error>> From<E> for CallFailed {
+    fn from(error: E) -> Self {
+        CallFailed { error: error.into(), words: None }
+    }
+}
