@@ -3,6 +3,8 @@
 //! Callers and peers need separate authorities: run `create-ca` twice. Keys are Ed25519, or P-256 for callers whose TLS
 //! libraries require it.
 
+mod signing_request;
+
 use crate::clock;
 use crate::failure::Failure;
 use crate::files::{self, Readers};
@@ -50,7 +52,9 @@ Examples:
   claviger cert issue --ca pki/peers --out pki/node1-new \\
       --domain example.org --kind node --name 1 --key pki/node1.key
   claviger cert issue --ca pki/callers --out pki/app \\
-      --uri spiffe://example.org/claviger/service/app --days 30";
+      --uri spiffe://example.org/claviger/service/app --days 30
+  claviger cert sign --ca pki/callers --out pki/vcenter --csr vcenter.csr \\
+      --uri spiffe://example.org/claviger/service/vcenter";
 
 const SHOW_EXAMPLES: &str =
     "Examples:\n  claviger cert show pki/me.crt\n  claviger cert show pki/node1.crt --output json";
@@ -73,8 +77,8 @@ pub enum Verb {
     /// Make an authority.
     #[command(after_help = CREATE_EXAMPLES)]
     CreateCa(CreateCa),
-    /// Issue a certificate.
-    #[command(after_help = ISSUE_EXAMPLES)]
+    /// Issue a certificate, for a new key or for a signing request.
+    #[command(visible_alias = "sign", after_help = ISSUE_EXAMPLES)]
     Issue(Issue),
     /// Show the contents of certificates.
     #[command(after_help = SHOW_EXAMPLES)]
@@ -143,6 +147,9 @@ pub struct Issue {
     /// Use this private key (PEM, of the authority's algorithm) instead of making one.
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
+    /// Certify the key in this signing request (PEM or DER). The names and extensions that it asks for are ignored.
+    #[arg(long, value_name = "FILE", conflicts_with = "key")]
+    csr: Option<PathBuf>,
     /// Replace files that exist.
     #[arg(long)]
     force: bool,
@@ -196,25 +203,32 @@ fn create_ca(ask: &CreateCa) -> Result<Report, Failure> {
 
 fn issue(ask: &Issue) -> Result<Report, Failure> {
     let (certificate_file, key_file) = (with_extension(&ask.out, "crt"), with_extension(&ask.out, "key"));
-    let new: &[&Path] = if ask.key.is_some() { &[&certificate_file] } else { &[&certificate_file, &key_file] };
+    let new: &[&Path] =
+        if ask.key.is_some() || ask.csr.is_some() { &[&certificate_file] } else { &[&certificate_file, &key_file] };
     files::refuse_existing(new, ask.force)?;
     let identity = identity(ask)?;
     let (issuer, authority) = authority(&ask.ca)?;
-    let algorithm = issuer.key().algorithm();
-    let key = ask.key.as_deref().map_or_else(|| new_key(algorithm), key_of)?;
-    if key.algorithm() != algorithm {
-        return Err(Failure::new("--key: the key's algorithm is not that of the authority"));
-    }
-    let certificate =
-        leaf(ask, &identity, until(ask.days, identity.kind, &authority)?)?.signed_by(&key, &issuer).map_err(unmade)?;
+    let leaf = leaf(ask, &identity, until(ask.days, identity.kind, &authority)?)?;
+    let (certificate, made_key) = match &ask.csr {
+        Some(file) => (leaf.signed_by(&signing_request::public_key(file)?, &issuer), None),
+        None => {
+            let algorithm = issuer.key().algorithm();
+            let key = ask.key.as_deref().map_or_else(|| new_key(algorithm), key_of)?;
+            if key.algorithm() != algorithm {
+                return Err(Failure::new("--key: the key's algorithm is not that of the authority"));
+            }
+            (leaf.signed_by(&key, &issuer), ask.key.is_none().then_some(key))
+        }
+    };
+    let certificate = certificate.map_err(unmade)?;
     if let Some(folder) = certificate_file.parent().filter(|f| !f.as_os_str().is_empty()) {
         files::folder(folder)?;
     }
-    if ask.key.is_none() {
-        write_key(&key_file, &key)?;
+    if let Some(key) = &made_key {
+        write_key(&key_file, key)?;
     }
     files::replace(&certificate_file, certificate.pem().as_bytes(), Readers::Anyone)?;
-    reported(&certificate_file, ask.key.is_none().then_some(&key_file), certificate.der())
+    reported(&certificate_file, made_key.map(|_| &key_file), certificate.der())
 }
 
 fn identity(ask: &Issue) -> Result<Identity, Failure> {
