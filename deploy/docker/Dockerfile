@@ -10,15 +10,15 @@ RUN .ci/setup build && rm -rf /var/lib/apt/lists/*
 COPY . .
 # One step, since what is in the caches is not in the image.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --locked --release -p clavigerd -p claviger-cli -p claviger-backup \
-    && install -D -t /out target/release/clavigerd target/release/claviger target/release/claviger-backup
+    cargo build --locked --release -p clavigerd -p claviger-cli -p claviger-backup -p claviger-kms-plugin \
+    && install -D -t /out target/release/clavigerd target/release/claviger target/release/claviger-backup target/release/claviger-kms-plugin
 
 FROM debian:bookworm-slim
 # Its owner is what a new volume gets.
 RUN install -d -o 10001 -g 10001 -m 0700 /var/lib/claviger
 # What claviger-backup trusts clouds by.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-COPY --from=build /out/clavigerd /out/claviger /out/claviger-backup /usr/bin/
+COPY --from=build /out/clavigerd /out/claviger /out/claviger-backup /out/claviger-kms-plugin /usr/bin/
 USER 10001:10001
 # For callers, and for other nodes. Metrics stay on loopback.
 EXPOSE 7001 7002

@@ -3,7 +3,7 @@
 #
 #   deploy/package/build.sh PROGRAMS OUT
 #
-#   PROGRAMS   the folder with clavigerd, claviger and claviger-backup
+#   PROGRAMS   the folder with clavigerd, claviger, claviger-backup and claviger-kms-plugin
 #   OUT        the folder for the two files
 #
 # DEBFULLNAME and DEBEMAIL say who maintains the package, as for Debian's own tools.
@@ -32,11 +32,11 @@ doc=$root/usr/share/doc/claviger
 # What the tar file holds: the programs, and the pages where they lie in the repository, so that their links work.
 make_tree() {
   mkdir -p "$tree/bin"
-  for program in clavigerd claviger claviger-backup; do
+  for program in clavigerd claviger claviger-backup claviger-kms-plugin; do
     strip --strip-unneeded -o "$tree/bin/$program" "$programs/$program"
   done
   cp -r --parents LICENSE ./*.md client/README.md client/examples docs deploy proto/proto "$tree"
-  deploy/package/licences.py clavigerd claviger-cli claviger-backup > "$tree/LICENSES-of-libraries.txt"
+  deploy/package/licences.py clavigerd claviger-cli claviger-backup claviger-kms-plugin > "$tree/LICENSES-of-libraries.txt"
 }
 
 make_root() {
@@ -90,8 +90,9 @@ Description: key management service of three or five nodes
  Its nodes replicate the keys, and store them encrypted. Custodians open them
  together, each with a share of the root key, or an HSM does.
  .
- This package holds the node (clavigerd), the command line (claviger) and the
- backup program (claviger-backup). It starts none of them.
+ This package holds the node (clavigerd), the command line (claviger), the
+ backup program (claviger-backup) and the plugin for Kubernetes
+ (claviger-kms-plugin). It starts none of them.
 END
 }
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the Debian package into an empty root, and takes the tour with its programs and its pages. Wants root.
 #
-#   deploy/package/check.sh PROGRAMS      the folder with clavigerd, claviger and claviger-backup
+#   deploy/package/check.sh PROGRAMS      the folder with clavigerd, claviger, claviger-backup and claviger-kms-plugin
 set -euo pipefail
 
 here=$(dirname "$0")

@@ -1,7 +1,7 @@
 //! The development node: creates its folder with authorities, certificates and a slot key.
 
 use crate::{
-    config::{Config, Limits, Listen, Log, LogFormat, Node, Raft, TlsFiles, Unseal},
+    config::{Config, Limits, Listen, Log, LogFormat, Node, Protocols, Raft, TlsFiles, Unseal},
     entropy::MachineEntropy,
 };
 use claviger_core::{
@@ -69,7 +69,8 @@ impl Home {
     /// identity has both roles, not even here.
     pub fn init_request(&self) -> InitRequest {
         let tenant = TENANT.parse().expect("a constant name");
-        let all = KeyGrant { tenant, key: None, uses: UseSet::of(Use::ALL) };
+        let all =
+            KeyGrant { tenant, key: None, uses: UseSet::of(&[Use::Encrypt, Use::Decrypt, Use::Sign, Use::Verify]) };
         let grants = vec![GrantRecord { identity: identity(APP), grants: vec![all] }];
         let (administrators, custodians) = (vec![identity(ME)], Vec::new());
         InitRequest { threshold: 0, custodians, administrators, grants, unproven: false, approvals: None }
@@ -213,6 +214,8 @@ impl Authority {
         params.subject_alt_names.push(SanType::URI(uri.try_into()?));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        // Python 3.13 refuses a certificate without it.
+        params.use_authority_key_identifier_extension = true;
         Ok((params.signed_by(&key, &self.issuer)?.pem(), Zeroizing::new(key.serialize_pem())))
     }
 }
@@ -231,6 +234,7 @@ fn config(folder: &Path, listen: SocketAddr) -> Result<Config, Oops> {
             location: None,
         },
         listen: Listen { clients: listen, peers: any, metrics: any, reflection: true },
+        protocols: Protocols::default(),
         tls_clients: files("callers-ca.pem", "server.pem", "server.key"),
         tls_peers: files("peers-ca.pem", "peer.pem", "peer.key"),
         // Never dialled: this is the only node.

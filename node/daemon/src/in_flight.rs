@@ -65,6 +65,11 @@ impl InFlight {
         self.counted(room.take(key))
     }
 
+    /// Counts the bytes of one message with that key, once it is long.
+    pub fn message(&self, key: Digest) -> Counted {
+        Counted::new(key, self.messages.clone())
+    }
+
     fn counted(
         &self,
         room: Result<connection_limit::ConnectionPermit, connection_limit::Full>,
@@ -112,7 +117,7 @@ where
         let Some(place) = self.bound.admit(path, key) else {
             return ready(Ok(full())).right_future();
         };
-        let message = Arc::new(Counted::new(key, self.bound.messages.clone()));
+        let message = Arc::new(self.bound.message(key));
         let answer = Counted::new(key, self.bound.answers.clone());
         let request = match streams {
             true => request,

@@ -29,6 +29,7 @@ mod pin;
 #[path = "../../../client/src/private_file.rs"]
 mod private_file;
 mod process_metrics;
+mod protocols;
 mod scrape;
 mod tls;
 mod traffic;
@@ -39,6 +40,7 @@ use claviger_core::crypto::SigningKey;
 use claviger_env::clock::Clock;
 use claviger_rocks::OpenFailed;
 use claviger_server::{Ended, StartFailed};
+pub use config::Protocols;
 use config::{Config, Unseal};
 use data_folder::FolderGone;
 use pin::Pin;
@@ -98,12 +100,15 @@ pub fn run_beside(file: &Path, beside: Beside) -> Done {
 ///
 /// # Errors
 /// As [`run`].
-pub fn develop(data: &Path, listen: SocketAddr, short_periods: bool) -> Done {
+pub fn develop(data: &Path, listen: SocketAddr, short_periods: bool, protocols: config::Protocols) -> Done {
+    if !protocols.kmip.iter().chain(&protocols.transit).all(|address| address.ip().is_loopback()) {
+        return Err("a development node listens on a loopback address only".into());
+    }
     hardening::harden()?;
     // The shell does not replace `~` in `--data=~/dev`.
     let data = data.to_str().and_then(|text| config::located(Path::new(""), text)).unwrap_or_else(|| data.to_owned());
     let mut home = dev::Home::take(&data, listen)?;
-    home.short_periods = short_periods;
+    (home.short_periods, home.config.protocols) = (short_periods, protocols);
     logs::start(&home.config.log);
     wiring::run(home.config.clone(), Some(home), None, Around::default())
 }

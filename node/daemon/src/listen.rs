@@ -14,6 +14,7 @@ use crate::{
 use bytes::Bytes;
 use claviger_core::time::UnixMs;
 use claviger_env::clock::Clock;
+use claviger_server::service::Service;
 use rustls::ServerConfig;
 use std::{
     io,
@@ -49,6 +50,8 @@ const GUESTS_WAITING_MAX: usize = 64;
 const NO_FILES_PAUSE_MS: u64 = 10;
 /// The protocol name of callers in TLS (ALPN).
 pub const HTTP2: &[u8] = b"h2";
+/// KMIP has no such name, and without one HTTP clients speak HTTP/1.1.
+pub const NO_ALPN: &[u8] = b"";
 /// HTTP/2 windows, in bytes: of one stream, of a connection.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
@@ -76,6 +79,8 @@ pub struct ListenerConfig<I> {
     pub tls: Box<dyn Fn() -> Arc<ServerConfig> + Send + Sync>,
     /// The protocol name that TLS must have negotiated (ALPN).
     pub protocol: &'static [u8],
+    /// While this service is not healthy, connections are closed before their handshake.
+    pub only_while_healthy: Option<Arc<Service>>,
     /// Makes what handlers find in a request's extensions from the leaf certificate in DER. None refuses the
     /// connection.
     pub admit: Box<dyn Fn(Bytes) -> Option<I> + Send + Sync>,
@@ -97,6 +102,8 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let bound = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
+        // Connections inherit it. KMIP has no pings, so nothing else notices a client that has vanished.
+        socket.set_keepalive(true)?;
         socket.bind(address)?;
         socket.listen(BACKLOG)
     };
@@ -190,9 +197,14 @@ async fn receive<I>(
     places: Arc<ConnectionLimit>,
     guests: mpsc::Sender<Guest<I>>,
 ) {
+    if let Some(service) = &listener_config.only_while_healthy
+        && !service.is_healthy().await
+    {
+        return;
+    }
     let (limit, handshake) = (Duration::from_millis(HANDSHAKE_MS_MAX), listener_config.traffic.handshake());
     let Ok(Ok(stream)) = tokio::time::timeout(limit, shake(stream, (listener_config.tls)())).await else { return };
-    if stream.get_ref().1.alpn_protocol() != Some(listener_config.protocol) {
+    if stream.get_ref().1.alpn_protocol().unwrap_or(NO_ALPN) != listener_config.protocol {
         return;
     }
     let Some((leaf, facts)) = proven(&stream) else { return };

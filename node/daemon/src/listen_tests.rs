@@ -70,6 +70,7 @@ fn house(handshakes: usize, connections: usize) -> House {
     let listener_config = ListenerConfig {
         tls: Box::new(move || tls.clients()),
         protocol: HTTP2,
+        only_while_healthy: None,
         admit: Box::new(Some),
         closes: Box::new(|_| None),
         more_follows: Box::new(|| false),
@@ -268,6 +269,7 @@ async fn refuses_a_connection_whose_certificate_has_expired_since() {
     let listener_config = ListenerConfig {
         tls: Box::new(move || tls.clients()),
         protocol: HTTP2,
+        only_while_healthy: None,
         admit: Box::new(Some),
         closes: Box::new(|_| None),
         more_follows: Box::new(|| false),
@@ -299,6 +301,7 @@ async fn the_connection_of_who_has_left_is_closed_when_they_were_told() {
     let listener_config = ListenerConfig {
         tls: Box::new(move || tls.clients()),
         protocol: HTTP2,
+        only_while_healthy: None,
         admit: Box::new(Some),
         closes: Box::new(move |_| (!still.load(Ordering::SeqCst)).then_some("it has left")),
         more_follows: Box::new(|| false),

@@ -56,6 +56,15 @@ enum Verb {
         /// Accept rotation periods and waits for destruction from one second on, to try them.
         #[arg(long)]
         short_periods: bool,
+        /// Also serve KMIP, on this address, such as 127.0.0.1:5696.
+        #[arg(long, value_name = "ADDR")]
+        kmip: Option<SocketAddr>,
+        /// Also serve Vault's Transit API, on this address, such as 127.0.0.1:8200.
+        #[arg(long, value_name = "ADDR")]
+        transit: Option<SocketAddr>,
+        /// Also serve the API of Google Cloud KMS, on the address for callers.
+        #[arg(long)]
+        google: bool,
     },
     /// Print the version.
     Version,
@@ -71,7 +80,12 @@ fn main() -> ExitCode {
         Verb::HsmKey { config, pin_file } => {
             clavigerd::make_hsm_key(&config, pin_file.as_deref()).and_then(|text| say(&text))
         }
-        Verb::Dev { data, listen, short_periods } => clavigerd::develop(&data, listen, short_periods),
+        Verb::Dev { data, listen, short_periods, kmip, transit, google } => clavigerd::develop(
+            &data,
+            listen,
+            short_periods,
+            clavigerd::Protocols { kmip, kmip_tls12: false, transit, google },
+        ),
         Verb::Version => say(&format!("clavigerd {}\n", env!("CARGO_PKG_VERSION"))),
     };
     match done {

@@ -127,6 +127,7 @@ fn serving_as(side: &Side, node: SharedListener, traffic: Traffic) -> (SocketAdd
     let listener_config = ListenerConfig {
         tls: Box::new(move || tls.peers()),
         protocol: line::PROTOCOL,
+        only_while_healthy: None,
         admit: Box::new(move |leaf| peer_certificate(&leaf, &domain).ok()),
         closes: Box::new(|_| None),
         more_follows: Box::new(|| false),

@@ -13,7 +13,7 @@ use crate::{
     network::PeerNetwork,
     peer,
     pin::{self, Pin},
-    process_metrics, scrape,
+    process_metrics, protocols, scrape,
     tls::{self, LiveTls, peer_certificate},
     traffic::Traffic,
 };
@@ -92,13 +92,17 @@ struct Sockets {
     clients: TcpListener,
     peers: TcpListener,
     metrics: TcpListener,
+    kmip: Option<TcpListener>,
+    transit: Option<TcpListener>,
 }
 
 impl Sockets {
     fn bind(config: &Config) -> std::io::Result<Sockets> {
         let listen = &config.listen;
         let (clients, peers) = (listen::bind(listen.clients)?, listen::bind(listen.peers)?);
-        Ok(Sockets { clients, peers, metrics: listen::bind(listen.metrics)? })
+        let [kmip, transit] =
+            [config.protocols.kmip, config.protocols.transit].map(|at| at.map(listen::bind).transpose());
+        Ok(Sockets { clients, peers, metrics: listen::bind(listen.metrics)?, kmip: kmip?, transit: transit? })
     }
 
     fn addresses(&self) -> std::io::Result<[SocketAddr; 3]> {
@@ -237,8 +241,8 @@ impl Ends {
 
 /// The listeners. Callers are stopped first, while peers can still take over.
 struct Running {
-    callers: (watch::Sender<bool>, JoinHandle<Result<(), tonic::transport::Error>>),
-    peers: (watch::Sender<bool>, JoinHandle<Result<(), tonic::transport::Error>>),
+    callers: (watch::Sender<bool>, Vec<Serving>),
+    peers: (watch::Sender<bool>, Vec<Serving>),
     others: Vec<JoinHandle<()>>,
 }
 
@@ -253,14 +257,45 @@ impl Running {
     ) -> Running {
         let (stop_callers, callers_stopped) = watch::channel(false);
         let (stop_peers, peers_stopped) = watch::channel(false);
-        let [of_callers, of_peers] = node.metrics().register(|r| Traffic::register(r, ["clients", "peers"]));
-        let routes = beside(node.routes());
-        let callers = callers(sockets.clients, (node, routes), tls, (config.limits, of_callers), callers_stopped);
+        let [of_callers, of_peers, of_kmip, of_transit] =
+            node.metrics().register(|r| Traffic::register(r, ["clients", "peers", "kmip", "transit"]));
+        let mut routes = beside(node.routes());
+        if config.protocols.google {
+            routes = claviger_google::add_to(routes, node.service().clone());
+        }
+        let mut callers =
+            vec![callers(sockets.clients, (node, routes), tls, (config.limits, of_callers), callers_stopped.clone())];
+        if let Some(socket) = sockets.kmip {
+            tracing::info!(address = socket.local_addr().ok().map(display), "serving KMIP");
+            let (tls, service) = (tls.clone(), node.service().clone());
+            let mut listener = for_callers(node, move || tls.now().kmip.clone(), (config.limits, of_kmip));
+            // A KMIP client tries its next server only when it cannot connect.
+            listener.only_while_healthy = Some(service.clone());
+            callers.push(tokio::spawn(protocols::serve(
+                socket,
+                listener,
+                service,
+                callers_stopped.clone(),
+                protocols::kmip::talk,
+            )));
+        }
+        if let Some(socket) = sockets.transit {
+            tracing::info!(address = socket.local_addr().ok().map(display), "serving Transit");
+            let (tls, service) = (tls.clone(), node.service().clone());
+            let listener = for_callers(node, move || tls.now().transit.clone(), (config.limits, of_transit));
+            callers.push(tokio::spawn(protocols::serve(
+                socket,
+                listener,
+                service,
+                callers_stopped,
+                protocols::transit::talk,
+            )));
+        }
         let peers = peers(sockets.peers, node, tls, (config.limits, of_peers), peers_stopped.clone());
         let page = process_metrics::page(node.clone(), tls.clone(), disk);
         let mut others = vec![tokio::spawn(scrape::serve(sockets.metrics, page, peers_stopped))];
         others.extend(sd_notify::watchdog_enabled().map(|within| tokio::spawn(bark(within / 2))));
-        Running { callers: (stop_callers, callers), peers: (stop_peers, peers), others }
+        Running { callers: (stop_callers, callers), peers: (stop_peers, vec![peers]), others }
     }
 
     async fn stop(self, node: &Node) {
@@ -275,13 +310,16 @@ impl Running {
     }
 }
 
-async fn end(who: &str, (stop, task): (watch::Sender<bool>, JoinHandle<Result<(), tonic::transport::Error>>)) {
+async fn end(who: &str, (stop, tasks): (watch::Sender<bool>, Vec<Serving>)) {
     stop.send_replace(true);
-    match timeout(Duration::from_millis(DRAIN_MS_MAX), task).await {
-        Ok(Ok(Ok(()))) => {}
-        Ok(Ok(Err(e))) => tracing::warn!(who, error = %e, "a listener failed"),
-        Ok(Err(e)) => tracing::warn!(who, error = %e, "a listener failed"),
-        Err(_) => tracing::info!(who, "some requests were not finished in time, and were cut off"),
+    let deadline = tokio::time::Instant::now() + Duration::from_millis(DRAIN_MS_MAX);
+    for task in tasks {
+        match tokio::time::timeout_at(deadline, task).await {
+            Ok(Ok(Ok(()))) => {}
+            Ok(Ok(Err(e))) => tracing::warn!(who, error = %e, "a listener failed"),
+            Ok(Err(e)) => tracing::warn!(who, error = %e, "a listener failed"),
+            Err(_) => tracing::info!(who, "some requests were not finished in time, and were cut off"),
+        }
     }
 }
 
@@ -296,22 +334,37 @@ fn callers(
     (limits, traffic): Bounds,
     stop: Stop,
 ) -> Serving {
-    let (tls, node, roles) = (tls.clone(), node.clone(), node.clone());
+    let (tls, answering) = (tls.clone(), node.clone());
     let bound = InFlight::new(limits.requests_in_flight, traffic.clone());
     let listener_config = ListenerConfig {
-        tls: Box::new(move || tls.clients()),
         protocol: listen::HTTP2,
+        more_follows: Box::new(move || answering.responses_pending()),
+        ..for_callers(node, move || tls.clients(), (limits, traffic))
+    };
+    tokio::spawn(listen::serve(listener, listener_config, routes, bound, stop))
+}
+
+/// What the listeners of all protocols for callers have in common.
+fn for_callers(
+    node: &Arc<Node>,
+    tls: impl Fn() -> Arc<rustls::ServerConfig> + Send + Sync + 'static,
+    (limits, traffic): Bounds,
+) -> ListenerConfig<Connection> {
+    let roles = node.clone();
+    ListenerConfig {
+        tls: Box::new(tls),
+        protocol: listen::NO_ALPN,
+        only_while_healthy: None,
         admit: Box::new(|leaf| Some(Connection::of(Some(&leaf)))),
         closes: Box::new(move |caller| match caller.unread().is_stuck() {
             true => Some("the client does not read its answers"),
             false => roles.is_denied(caller).then_some("the certificate of this connection is denied"),
         }),
-        more_follows: Box::new(move || node.responses_pending()),
+        more_follows: Box::new(|| false),
         clock: Arc::new(MachineClock),
         limits,
         traffic,
-    };
-    tokio::spawn(listen::serve(listener, listener_config, routes, bound, stop))
+    }
 }
 
 fn peers(
@@ -326,6 +379,7 @@ fn peers(
     let listener_config = ListenerConfig {
         tls: Box::new(move || tls.peers()),
         protocol: line::PROTOCOL,
+        only_while_healthy: None,
         admit: Box::new(move |leaf| peer_certificate(&leaf, &domain).ok()),
         closes: Box::new(move |peer: &PeerCertificate| {
             members.has_left(&peer.key).then_some("the node of this connection has left the cluster")

@@ -18,11 +18,14 @@ fuzz_target!(
 );
 
 /// All targets, each with its crate's seeds.
-fn all() -> [(&'static [Target], Vec<Vec<u8>>); 4] {
+fn all() -> [(&'static [Target], Vec<Vec<u8>>); 7] {
     [
         (claviger_core::fuzz::TARGETS, claviger_core::fuzz::seeds()),
         (claviger_ledger::fuzz::TARGETS, claviger_ledger::fuzz::seeds()),
         (claviger_server::fuzz::TARGETS, claviger_server::fuzz::seeds()),
+        (claviger_kmip::fuzz::TARGETS, claviger_kmip::fuzz::seeds()),
+        (claviger_transit::fuzz::TARGETS, claviger_transit::fuzz::seeds()),
+        (claviger_google::fuzz::TARGETS, claviger_google::fuzz::seeds()),
         (clavigerd::fuzz::TARGETS, clavigerd::fuzz::seeds()),
     ]
 }

@@ -34,6 +34,7 @@ const KEEP_DAYS_MAX: u64 = 36_500;
 pub struct Config {
     pub node: Node,
     pub listen: Listen,
+    pub protocols: Protocols,
     pub tls_clients: TlsFiles,
     pub tls_peers: TlsFiles,
     /// Addresses (`host:port`) of all nodes in the cluster, including this one.
@@ -72,6 +73,17 @@ pub struct Listen {
     pub metrics: SocketAddr,
     /// Whether callers can list the gRPC services.
     pub reflection: bool,
+}
+
+/// The protocols beside our own. By default all are off.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Protocols {
+    pub kmip: Option<SocketAddr>,
+    /// Whether KMIP clients may use TLS 1.2.
+    pub kmip_tls12: bool,
+    pub transit: Option<SocketAddr>,
+    /// Whether the callers' listener also serves Google Cloud KMS.
+    pub google: bool,
 }
 
 /// `[tls.clients]`, `[tls.peers]`: PEM files.
@@ -202,6 +214,7 @@ impl Config {
         let mut r = Reader::new(file, text, variables)?;
         let config = (|| {
             let (node, listen) = (node(&mut r), listen(&mut r));
+            let protocols = protocols(&mut r, listen.as_ref());
             let (tls_clients, tls_peers) = (tls(&mut r, "tls.clients"), tls(&mut r, "tls.peers"));
             let (peers, administrators) = (peers(&mut r, node.as_ref().map(|n| n.id)), administrators(&mut r));
             let (unseal, by_peers, hsm) = (unseal(&mut r), by_peers(&mut r), hsm(&mut r));
@@ -211,6 +224,7 @@ impl Config {
             Some(Config {
                 node: node?,
                 listen: listen?,
+                protocols: protocols?,
                 tls_clients: tls_clients?,
                 tls_peers: tls_peers?,
                 peers: peers?,
@@ -275,6 +289,20 @@ fn listen(r: &mut Reader) -> Option<Listen> {
         return None;
     }
     Some(listen)
+}
+
+fn protocols(r: &mut Reader, listen: Option<&Listen>) -> Option<Protocols> {
+    let mut taken: BTreeSet<SocketAddr> =
+        listen.iter().flat_map(|listen| [listen.clients, listen.peers, listen.metrics]).collect();
+    let [kmip, transit] = ["kmip", "transit"].map(|section| {
+        let address = r.optional_address(section, "listen")?;
+        if address.is_some_and(|address| address.port() != 0 && !taken.insert(address)) {
+            r.refuse(section, "listen", "another listener of this node has that address");
+        }
+        Some(address)
+    });
+    let (kmip_tls12, google) = (r.flag("kmip", "tls12", false), r.flag("listen", "google", false));
+    Some(Protocols { kmip: kmip?, kmip_tls12: kmip_tls12?, transit: transit?, google: google? })
 }
 
 fn tls(r: &mut Reader, section: &'static str) -> Option<TlsFiles> {

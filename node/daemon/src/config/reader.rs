@@ -120,6 +120,12 @@ impl<'a> Reader<'a> {
         })
     }
 
+    pub(super) fn optional_address(&mut self, section: &'static str, key: &'static str) -> Option<Option<SocketAddr>> {
+        self.take(section, key, Some(None), "an IP address and a port, such as \"0.0.0.0:5696\"", |raw| {
+            text(raw)?.parse().ok().map(Some)
+        })
+    }
+
     /// A path, relative to the file's folder.
     pub(super) fn path(&mut self, section: &'static str, key: &'static str) -> Option<PathBuf> {
         let base = self.file.parent().unwrap_or(Path::new("")).to_owned();

@@ -11,7 +11,14 @@ impl fmt::Display for Config {
         node.location.iter().try_for_each(|location| writeln!(f, "location = \"{location}\""))?;
         writeln!(f)?;
         writeln!(f, "[listen]\nclients = \"{}\"\npeers = \"{}\"", listen.clients, listen.peers)?;
-        writeln!(f, "metrics = \"{}\"\nreflection = {}\n", listen.metrics, listen.reflection)?;
+        writeln!(f, "metrics = \"{}\"\nreflection = {}", listen.metrics, listen.reflection)?;
+        writeln!(f, "google = {}\n", self.protocols.google)?;
+        if let Some(address) = self.protocols.kmip {
+            writeln!(f, "[kmip]\nlisten = \"{address}\"\ntls12 = {}\n", self.protocols.kmip_tls12)?;
+        }
+        if let Some(address) = self.protocols.transit {
+            writeln!(f, "[transit]\nlisten = \"{address}\"\n")?;
+        }
         files(f, "tls.clients", &self.tls_clients)?;
         files(f, "tls.peers", &self.tls_peers)?;
         writeln!(f, "[peers]")?;

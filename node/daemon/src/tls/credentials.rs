@@ -21,7 +21,7 @@ use rustls::{
     client::{Resumption, danger::ServerCertVerifier},
     crypto::{CryptoProvider, aws_lc_rs},
     server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
-    version::TLS13,
+    version::{TLS12, TLS13},
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use std::{path::Path, sync::Arc};
@@ -30,6 +30,8 @@ use std::{path::Path, sync::Arc};
 pub struct Credentials {
     /// For the callers' listener.
     pub clients: Arc<ServerConfig>,
+    pub kmip: Arc<ServerConfig>,
+    pub transit: Arc<ServerConfig>,
     /// For the peers' listener.
     pub peers: Arc<ServerConfig>,
     /// For calls to peers.
@@ -69,9 +71,13 @@ impl Credentials {
             ("tls.peers", peers.facts.expires_at),
             ("tls.peers.ca", first_expiry(&config.tls_peers.ca)?),
         ];
+        let for_callers =
+            |protocol, tls12| clients.clone().server(&config.tls_clients, &provider, callers.clone(), protocol, tls12);
         Ok(Credentials {
-            clients: clients.server(&config.tls_clients, &provider, callers, listen::HTTP2)?,
-            peers: peers.clone().server(&config.tls_peers, &provider, strange_nodes, line::PROTOCOL)?,
+            clients: for_callers(listen::HTTP2, false)?,
+            kmip: for_callers(listen::NO_ALPN, config.protocols.kmip_tls12)?,
+            transit: for_callers(listen::NO_ALPN, false)?,
+            peers: peers.clone().server(&config.tls_peers, &provider, strange_nodes, line::PROTOCOL, false)?,
             dial: peers.dial(&config.tls_peers, &provider, nodes)?,
             identity,
             domain,
@@ -145,12 +151,14 @@ impl Own {
         provider: &Arc<CryptoProvider>,
         verifier: Arc<dyn ClientCertVerifier>,
         protocol: &[u8],
+        tls12: bool,
     ) -> Result<Arc<ServerConfig>, FileMistake> {
-        let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
+        let versions: &[_] = if tls12 { &[&TLS13, &TLS12] } else { &[&TLS13] };
+        let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
         let builder = builder.map_err(|e| mistake(&files.cert, e.to_string()))?.with_client_cert_verifier(verifier);
         let config = builder.with_single_cert(self.chain, self.key);
         let mut config = config.map_err(|e| mistake(&files.key, not_a_pair(&files.cert, &e)))?;
-        config.alpn_protocols = vec![protocol.to_vec()];
+        config.alpn_protocols.extend((protocol != listen::NO_ALPN).then(|| protocol.to_vec()));
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))

@@ -1,0 +1,88 @@
+//! claviger-kms-plugin: lets kube-apiserver encrypt what it stores in etcd, under a key of the cluster (Kubernetes KMS v2).
+
+mod plugin;
+mod socket;
+#[path = "../../cli/src/variables.rs"]
+mod variables;
+
+use clap::{CommandFactory, FromArgMatches, Parser};
+use claviger_client::{Client, Config, Files};
+use claviger_core::ciphertext::Context;
+use claviger_core::name::{BadName, KeyName};
+use plugin::Plugin;
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_stream::wrappers::UnixListenerStream;
+
+/// kube-apiserver waits 3 s by default, and should learn the reason of a failure.
+const DEADLINE: Duration = Duration::from_secs(2);
+/// Leaves time for other nodes if the first does not answer.
+const CONNECT: Duration = Duration::from_millis(700);
+
+/// The Kubernetes KMS v2 plugin of Claviger. Run it beside each kube-apiserver, of version 1.32 or newer.
+#[derive(Parser)]
+#[command(name = "claviger-kms-plugin", version, max_term_width = 110)]
+struct Cli {
+    /// The socket that the EncryptionConfiguration names. Only this user can connect to it.
+    #[arg(long, value_name = "FILE", default_value = "/run/claviger-kms/kms.sock")]
+    socket: PathBuf,
+    /// The key: tenants/TENANT/keys/KEY, or KEY in the tenant `default`. The plugin needs `encrypt` and `decrypt`.
+    #[arg(long, env = "CLAVIGER_KEY", hide_env_values = true, value_parser = key_name)]
+    key: KeyName,
+    /// Binds ciphertexts to this Kubernetes cluster; may be repeated. Stored secrets open only with the same pairs.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    context: Vec<(String, String)>,
+    /// Nodes to ask, as host:port; with several, whichever answers.
+    #[arg(long, env = "CLAVIGER_ADDR", hide_env_values = true, value_name = "HOST:PORT,...")]
+    addr: String,
+    /// Certificates of the authority for callers (PEM).
+    #[arg(long, env = "CLAVIGER_CA", hide_env_values = true, value_name = "FILE")]
+    tls_ca: PathBuf,
+    /// The plugin's certificate (PEM).
+    #[arg(long, env = "CLAVIGER_CERT", hide_env_values = true, value_name = "FILE")]
+    tls_cert: PathBuf,
+    /// The file that holds its private key (PEM, mode 0600).
+    #[arg(long, env = "CLAVIGER_KEY_FILE", hide_env_values = true, value_name = "FILE")]
+    tls_key: PathBuf,
+}
+
+fn key_name(text: &str) -> Result<KeyName, BadName> {
+    if text.contains('/') { text.parse() } else { format!("tenants/default/keys/{text}").parse() }
+}
+
+fn pair(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("write NAME=VALUE")
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let cli = Cli::from_arg_matches(&variables::without_empty(Cli::command()).get_matches())
+        .unwrap_or_else(|usage| usage.exit());
+    run(cli).await.inspect_err(|why| log(why)).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+async fn run(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
+    Context::new(&cli.context)?;
+    let files = Files { ca: cli.tls_ca, cert: cli.tls_cert, key: cli.tls_key };
+    let client =
+        Client::new(&Config { deadline: DEADLINE, connect: CONNECT, ..Config::new(cli.addr.parse()?, files) })?;
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let listener = socket::bind(&cli.socket).map_err(|why| format!("{}: {why}", cli.socket.display()))?;
+    log(format_args!("serving {} on {}", cli.key, cli.socket.display()));
+    let plugin = Plugin { client, key: cli.key.to_string(), context: cli.context };
+    // No call changes anything, and kube-apiserver repeats one that is cut off.
+    tokio::select! {
+        served = tonic::transport::Server::builder().serve_with_incoming(plugin.server(), UnixListenerStream::new(listener)) => served?,
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+    Ok(())
+}
+
+fn log(line: impl std::fmt::Display) {
+    // If standard error is closed, the line is lost.
+    let _ = std::io::stderr().write_all(format!("claviger-kms-plugin: {line}\n").as_bytes());
+}

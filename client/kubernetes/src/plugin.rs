@@ -1,0 +1,95 @@
+//! The three calls of kube-apiserver. A `key_id` is `{id of the key}.{version}`: when Status names a new one, the apiserver makes a new data
+//! key, and keeps it only if Encrypt names the same.
+
+use crate::log;
+use claviger_client::{Client, Error, PLAINTEXT_BYTES_MAX, v1};
+use claviger_core::ciphertext::Ciphertext;
+use tonic::{Code, Request, Response, Status};
+use v2::key_management_service_server::{KeyManagementService, KeyManagementServiceServer};
+
+#[allow(clippy::all, reason = "generated code")]
+mod v2 {
+    tonic::include_proto!("v2");
+}
+
+const NOT_AES: &str = "the key is not an AES key";
+
+pub struct Plugin {
+    pub client: Client,
+    pub key: String,
+    pub context: Vec<(String, String)>,
+}
+
+impl Plugin {
+    pub fn server(self) -> KeyManagementServiceServer<Plugin> {
+        KeyManagementServiceServer::new(self)
+    }
+
+    /// The read is linearizable, so all plugins name a new version at once.
+    async fn current_key_id(&self) -> Result<String, String> {
+        let key = self.client.get_key(&self.key).await.map_err(|why| why.to_string())?.key.unwrap_or_default();
+        let primary = key.versions.iter().find(|version| version.number == key.primary_version);
+        // Older nodes do not name the states of versions.
+        let is_enabled = |version: &v1::KeyVersion| {
+            matches!(version.state(), v1::KeyVersionState::Enabled | v1::KeyVersionState::Unspecified)
+        };
+        if key.algorithm() != v1::Algorithm::Aes256Gcm {
+            return Err(NOT_AES.into());
+        }
+        if key.state() != v1::KeyState::Enabled || !primary.is_some_and(is_enabled) {
+            return Err(format!("{} is disabled, or its newest version is not enabled", self.key));
+        }
+        Ok(key_id(&key.id, key.primary_version))
+    }
+}
+
+#[tonic::async_trait]
+impl KeyManagementService for Plugin {
+    async fn status(&self, _: Request<v2::StatusRequest>) -> Result<Response<v2::StatusResponse>, Status> {
+        let (healthz, key_id) = match self.current_key_id().await.inspect_err(|why| log(format_args!("Status: {why}")))
+        {
+            Ok(key_id) => ("ok".into(), key_id),
+            Err(why) => (why, String::new()),
+        };
+        Ok(Response::new(v2::StatusResponse { version: "v2".into(), healthz, key_id }))
+    }
+
+    async fn encrypt(&self, request: Request<v2::EncryptRequest>) -> Result<Response<v2::EncryptResponse>, Status> {
+        let req = request.into_inner();
+        if req.plaintext.len() > PLAINTEXT_BYTES_MAX {
+            return Err(Status::invalid_argument("the plaintext has more than 64 KiB"));
+        }
+        let made = logged("Encrypt", &req.uid, self.client.encrypt(&self.key, req.plaintext, &self.context).await)?;
+        let header = *Ciphertext::parse(&made.ciphertext).map_err(|_| Status::failed_precondition(NOT_AES))?.header();
+        Ok(Response::new(v2::EncryptResponse {
+            ciphertext: made.ciphertext.into(),
+            key_id: key_id(&header.key.0, header.version),
+        }))
+    }
+
+    /// The ciphertext names its version itself, so `key_id` is not needed.
+    async fn decrypt(&self, request: Request<v2::DecryptRequest>) -> Result<Response<v2::DecryptResponse>, Status> {
+        let req = request.into_inner();
+        let done = logged("Decrypt", &req.uid, self.client.decrypt(&self.key, req.ciphertext, &self.context).await)?;
+        Ok(Response::new(v2::DecryptResponse { plaintext: done.plaintext.into() }))
+    }
+}
+
+fn key_id(key: &[u8], version: u32) -> String {
+    format!("{}.{version}", hex::encode(key))
+}
+
+/// The apiserver logs the same `uid`.
+fn logged<T>(call: &str, uid: &str, answer: Result<T, Error>) -> Result<T, Status> {
+    let uid: String = uid.chars().take(64).collect();
+    log(format_args!("{call} uid={uid:?}: {}", answer.as_ref().map_or_else(Error::to_string, |_| "ok".into())));
+    answer.map_err(|why| {
+        let code = match &why {
+            Error::Refused { code, .. } => *code,
+            Error::Denied { .. } => Code::PermissionDenied,
+            Error::Unavailable { .. } => Code::Unavailable,
+            _ => Code::Internal,
+        };
+        Status::new(code, why.to_string())
+    })
+}

@@ -1,0 +1,41 @@
+//! What must hold for every request that creates a key: it is found again under the same name, and listed in its ring.
+
+use crate::names::{KeyPath, Ring};
+use crate::{keys, v1};
+use prost::Message;
+
+type Target = (&'static str, fn(&[u8]));
+
+pub const TARGETS: &[Target] = &[("google", create)];
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    let rotation_period = Some(prost_types::Duration { seconds: 86_400, nanos: 1 });
+    let key = v1::CryptoKey {
+        purpose: 1,
+        labels: [("env".into(), "prod".into())].into(),
+        rotation_period,
+        ..Default::default()
+    };
+    let request = |ring| v1::CreateCryptoKeyRequest {
+        parent: format!("projects/acme/locations/global/keyRings/{ring}"),
+        crypto_key_id: "orders".into(),
+        crypto_key: Some(key.clone()),
+        ..Default::default()
+    };
+    ["default", "shop"].map(|ring| request(ring).encode_to_vec()).into()
+}
+
+fn create(bytes: &[u8]) {
+    let Ok(req) = v1::CreateCryptoKeyRequest::decode(bytes) else { return };
+    let (Ok(ring), Ok((key, _))) = (Ring::parse(&req.parent), keys::create_request(req)) else { return };
+    assert!(
+        KeyPath::with_version(&key.version(7))
+            .is_ok_and(|(again, version)| again.name == key.name && version == Some(7))
+    );
+    assert!(ring.find(&key.name).is_some_and(|found| found.path == key.path));
+}
+
+#[test]
+fn holds_for_seeds_and_mutants() {
+    claviger_fuzz::exercise(TARGETS, &seeds(), 20_000);
+}

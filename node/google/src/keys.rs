@@ -1,0 +1,251 @@
+//! Key rings, keys and versions. Only AES keys are shown. Every key ring exists, and none is stored.
+
+use crate::names::{KeyPath, Ring};
+use crate::{Answer, v1};
+use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
+use claviger_core::error::InvalidRequest::{self, BadField};
+use claviger_core::key::{Algorithm, KeyRecord, KeyState, KeyVersion, LABELS_MAX, Labels, VersionState};
+use claviger_core::name::Digest;
+use claviger_core::time::UnixMs;
+use claviger_server::service::{CreateRequest, KeyRequest, ListRequest, ReadOptions, UpdateRequest};
+use claviger_server::{Session, call};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// Of Google's ProtectionLevel, CryptoKeyPurpose, CryptoKeyVersionAlgorithm and CryptoKeyVersionState.
+pub const SOFTWARE: i32 = 1;
+const ENCRYPT_DECRYPT: i32 = 1;
+const SYMMETRIC_ENCRYPTION: i32 = 1;
+const ENABLED: i32 = 1;
+const DISABLED: i32 = 2;
+const DESTROYED: i32 = 3;
+const DESTROY_SCHEDULED: i32 = 4;
+
+const PAGE_MAX: usize = 256;
+
+pub const NOT_SYMMETRIC: InvalidRequest = InvalidRequest::Unmet("only AES keys are served through Google's API");
+pub const ONLY_NEWEST: InvalidRequest =
+    InvalidRequest::Unmet("the newest version is always the primary one, and only it encrypts");
+const BAD_TOKEN: InvalidRequest = BadField("page_token", "must be that of the page before");
+
+type Parsed<T> = Result<T, InvalidRequest>;
+
+pub async fn create_key_ring(session: &Session, req: v1::CreateKeyRingRequest) -> Answer<v1::KeyRing> {
+    get_key_ring(session, v1::GetRequest { name: format!("{}/keyRings/{}", req.parent, req.key_ring_id) }).await
+}
+
+pub async fn get_key_ring(session: &Session, req: v1::GetRequest) -> Answer<v1::KeyRing> {
+    session.caller()?;
+    Ok(v1::KeyRing { name: Ring::parse(&req.name)?.path })
+}
+
+pub async fn create_crypto_key(session: &Session, req: v1::CreateCryptoKeyRequest) -> Answer<v1::CryptoKey> {
+    call!(session, CreateKey, |service, ctx| {
+        let (path, ours) = create_request(req)?;
+        Ok(key_out(&path, &service.create_key(ctx, ours).await?.0))
+    })
+}
+
+pub fn create_request(req: v1::CreateCryptoKeyRequest) -> Parsed<(KeyPath, CreateRequest)> {
+    let (path, key) = (Ring::parse(&req.parent)?.key(&req.crypto_key_id)?, req.crypto_key.unwrap_or_default());
+    let template = key.version_template.unwrap_or_default();
+    if key.next_rotation_time.is_some() {
+        return Err(BadField(
+            "next_rotation_time",
+            "cannot be chosen: leave it out, and it follows from rotation_period",
+        ));
+    }
+    if key.purpose != ENCRYPT_DECRYPT {
+        return Err(BadField("purpose", "must be ENCRYPT_DECRYPT"));
+    }
+    refuse([
+        ("this protection_level", ![0, SOFTWARE].contains(&template.protection_level)),
+        ("this algorithm", ![0, SYMMETRIC_ENCRYPTION].contains(&template.algorithm)),
+        ("import_only", key.import_only),
+        ("crypto_key_backend", !key.crypto_key_backend.is_empty()),
+        ("key_access_justifications_policy", key.key_access_justifications_policy.is_some()),
+        ("skip_initial_version_creation", req.skip_initial_version_creation),
+        ("trusted_wrapping_enabled", req.trusted_wrapping_enabled),
+    ])?;
+    let options = KeyOptions {
+        rotation_period_ms: milliseconds("rotation_period", key.rotation_period)?,
+        destroy_wait_ms: milliseconds("destroy_scheduled_duration", key.destroy_scheduled_duration)?,
+        ..KeyOptions::default()
+    };
+    let ours = CreateRequest {
+        name: path.name.clone(),
+        algorithm: Algorithm::Aes256Gcm,
+        labels: labels(&key)?,
+        options,
+        request: None,
+    };
+    Ok((path, ours))
+}
+
+async fn get(session: &Session, path: &KeyPath) -> Answer<KeyRecord> {
+    call!(session, GetKey, |service, ctx| {
+        let ((key, _), ..) = service.get_key(ctx, (path.name.clone(), ReadOptions::default())).await?;
+        if key.algorithm == Algorithm::Aes256Gcm { Ok(key) } else { Err(NOT_SYMMETRIC.into()) }
+    })
+}
+
+pub async fn get_crypto_key(session: &Session, req: v1::GetRequest) -> Answer<v1::CryptoKey> {
+    let path = KeyPath::parse(&req.name)?;
+    Ok(key_out(&path, &get(session, &path).await?))
+}
+
+/// Keys of other rings are left out of a page, so it may be empty although more follow.
+pub async fn list_crypto_keys(session: &Session, req: v1::ListRequest) -> Answer<v1::ListCryptoKeysResponse> {
+    call!(session, ListKeys, |service, ctx| {
+        let (ring, (limit, after)) = (Ring::parse(&req.parent)?, page::<Digest>(&req)?);
+        let ours = ListRequest {
+            tenant: ring.tenant.clone(),
+            limit,
+            after: after.map(|tag| tag.0),
+            read: ReadOptions::default(),
+        };
+        let page = service.list_keys(ctx, ours).await?;
+        let keys = page.keys.iter().filter(|(key, _)| key.algorithm == Algorithm::Aes256Gcm);
+        Ok(v1::ListCryptoKeysResponse {
+            crypto_keys: keys.filter_map(|(key, _)| Some(key_out(&ring.find(&key.name)?, key))).collect(),
+            next_page_token: page.next.map(|tag| Digest(tag).to_string()).unwrap_or_default(),
+        })
+    })
+}
+
+pub async fn update_crypto_key(session: &Session, req: v1::UpdateCryptoKeyRequest) -> Answer<v1::CryptoKey> {
+    let (key, mut change) = (req.crypto_key.unwrap_or_default(), UpdateKeyRequest::default());
+    for field in req.update_mask.unwrap_or_default().paths {
+        match field.as_str() {
+            "labels" => change.labels = Some(labels(&key)?),
+            "rotation_period" => {
+                change.rotation_period_ms = milliseconds("rotation_period", key.rotation_period)?.or(Some(0))
+            }
+            _ => return Err(BadField("update_mask", "may name labels and rotation_period").into()),
+        }
+    }
+    let path = KeyPath::parse(&key.name)?;
+    let ours = UpdateRequest { name: get(session, &path).await?.name, change, request: None };
+    Ok(key_out(&path, &call!(session, UpdateKey, |service, ctx| service.update_key(ctx, ours).await)?.0))
+}
+
+/// The new version is the primary one at once.
+pub async fn create_crypto_key_version(
+    session: &Session,
+    req: v1::CreateCryptoKeyVersionRequest,
+) -> Answer<v1::CryptoKeyVersion> {
+    let (path, version) = (KeyPath::parse(&req.parent)?, req.crypto_key_version.unwrap_or_default());
+    refuse([
+        ("this state", ![0, ENABLED].contains(&version.state)),
+        ("external_protection_level_options", version.external_protection_level_options.is_some()),
+        ("trusted_wrapping_enabled", version.trusted_wrapping_enabled),
+    ])?;
+    let ours = KeyRequest { name: get(session, &path).await?.name, request: None };
+    let (key, _) = call!(session, RotateKey, |service, ctx| service.rotate_key(ctx, ours).await)?;
+    Ok(key_out(&path, &key).primary.unwrap_or_default())
+}
+
+pub async fn get_crypto_key_version(session: &Session, req: v1::GetRequest) -> Answer<v1::CryptoKeyVersion> {
+    let (path, number) = KeyPath::with_version(&req.name)?;
+    let (number, key) = (number.ok_or(BadField("name", "must name a version"))?, get(session, &path).await?);
+    Ok(version_out(&path, &key, key.version(number).ok_or(InvalidRequest::NotFound)?))
+}
+
+pub async fn list_crypto_key_versions(
+    session: &Session,
+    req: v1::ListRequest,
+) -> Answer<v1::ListCryptoKeyVersionsResponse> {
+    let (path, (limit, from)) = (KeyPath::parse(&req.parent)?, page::<u32>(&req)?);
+    let key = get(session, &path).await?;
+    let mut rest = key.versions.iter().filter(|version| Some(version.number) >= from);
+    Ok(v1::ListCryptoKeyVersionsResponse {
+        crypto_key_versions: rest.by_ref().take(limit).map(|version| version_out(&path, &key, version)).collect(),
+        next_page_token: rest.next().map(|version| version.number.to_string()).unwrap_or_default(),
+        total_size: key.versions.len() as i32,
+    })
+}
+
+pub async fn update_crypto_key_primary_version(
+    session: &Session,
+    req: v1::UpdateCryptoKeyPrimaryVersionRequest,
+) -> Answer<v1::CryptoKey> {
+    let path = KeyPath::parse(&req.name)?;
+    let key = get(session, &path).await?;
+    if req.crypto_key_version_id.parse() == Ok(key.primary) {
+        Ok(key_out(&path, &key))
+    } else {
+        Err(ONLY_NEWEST.into())
+    }
+}
+
+fn refuse<const N: usize>(fields: [(&'static str, bool); N]) -> Parsed<()> {
+    fields.into_iter().find(|(_, is_set)| *is_set).map_or(Ok(()), |(field, _)| Err(BadField(field, "is not supported")))
+}
+
+/// The size of the page, and its token.
+fn page<T: std::str::FromStr>(req: &v1::ListRequest) -> Parsed<(usize, Option<T>)> {
+    refuse([
+        ("filter", !req.filter.is_empty()),
+        ("order_by", !req.order_by.is_empty()),
+        ("a negative page_size", req.page_size < 0),
+    ])?;
+    let token = (!req.page_token.is_empty()).then(|| req.page_token.parse().map_err(|_| BAD_TOKEN)).transpose()?;
+    Ok((if req.page_size == 0 { PAGE_MAX } else { PAGE_MAX.min(req.page_size as usize) }, token))
+}
+
+fn labels(key: &v1::CryptoKey) -> Parsed<Labels> {
+    if key.labels.len() > LABELS_MAX {
+        return Err(InvalidRequest::TooManyInRequest("labels: 32 at most"));
+    }
+    let parsed: Result<Labels, _> =
+        key.labels.iter().map(|(name, value)| Ok((name.parse()?, value.parse()?))).collect();
+    parsed.map_err(|bad| InvalidRequest::BadNameIn("labels", bad))
+}
+
+fn milliseconds(field: &'static str, given: Option<prost_types::Duration>) -> Parsed<Option<u64>> {
+    let ms = |given| Duration::try_from(given).ok()?.as_nanos().div_ceil(1_000_000).try_into().ok();
+    given.map(|given| ms(given).ok_or(BadField(field, "must be between 24 hours and 100 years"))).transpose()
+}
+
+fn time(at: UnixMs) -> Option<prost_types::Timestamp> {
+    UNIX_EPOCH.checked_add(Duration::from_millis(at.0)).map(Into::into)
+}
+
+fn key_out(path: &KeyPath, key: &KeyRecord) -> v1::CryptoKey {
+    let duration = |ms| Duration::from_millis(ms).try_into().ok();
+    v1::CryptoKey {
+        name: path.path.clone(),
+        primary: key.version(key.primary).map(|version| version_out(path, key, version)),
+        purpose: ENCRYPT_DECRYPT,
+        create_time: time(key.created),
+        next_rotation_time: key.policy.rotation.and_then(|rotation| time(rotation.next)),
+        rotation_period: key.policy.rotation.and_then(|rotation| duration(rotation.period_ms)),
+        labels: key.labels.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect(),
+        version_template: Some(v1::CryptoKeyVersionTemplate {
+            protection_level: SOFTWARE,
+            algorithm: SYMMETRIC_ENCRYPTION,
+        }),
+        destroy_scheduled_duration: duration(key.policy.destroy_wait_ms),
+        ..Default::default()
+    }
+}
+
+fn version_out(path: &KeyPath, key: &KeyRecord, version: &KeyVersion) -> v1::CryptoKeyVersion {
+    let (state, destroy_time, destroy_event_time) = match version.state {
+        VersionState::Enabled if key.state == KeyState::Enabled && version.number >= key.min_decrypt => {
+            (ENABLED, None, None)
+        }
+        VersionState::Enabled | VersionState::Disabled => (DISABLED, None, None),
+        VersionState::DestroyScheduled(at) => (DESTROY_SCHEDULED, time(at), None),
+        VersionState::Destroyed(at) => (DESTROYED, None, time(at)),
+    };
+    v1::CryptoKeyVersion {
+        name: path.version(version.number),
+        state,
+        create_time: time(version.created),
+        destroy_time,
+        destroy_event_time,
+        protection_level: SOFTWARE,
+        algorithm: SYMMETRIC_ENCRYPTION,
+        ..Default::default()
+    }
+}

@@ -1,0 +1,216 @@
+//! Attributes (§3). Some are fields of the object's record; the others are stored as the client sent them.
+
+use crate::failure::{Reason, Result};
+use crate::tags::Tag;
+use crate::ttlv::{Item, Value};
+use claviger_core::decide::NewObject;
+use claviger_core::error::InvalidRequest;
+use claviger_core::object::{ObjectAttribute, ObjectKind, ObjectMetadata, ObjectRecord, ObjectSpec, ObjectState};
+use claviger_core::time::UnixMs;
+
+pub const NAME: &str = "Name";
+pub const USAGE_MASK: &str = "Cryptographic Usage Mask";
+pub const PARAMETERS: &str = "Cryptographic Parameters";
+const ALGORITHM: &str = "Cryptographic Algorithm";
+const LENGTH: &str = "Cryptographic Length";
+const ACTIVATION_DATE: &str = "Activation Date";
+const POLICY_NAME: &str = "Operation Policy Name";
+
+/// An Activation Date up to this far ahead means "now" by a client's clock.
+const SKEW_SECONDS: i64 = 300;
+
+/// The attributes that only describe an object, each with the minor version that has it first. Names that begin with `x-` do so too.
+const DESCRIPTIVE: [(&str, u32); 13] = [
+    ("Application Specific Information", 0),
+    ("Contact Information", 0),
+    (PARAMETERS, 0),
+    ("Cryptographic Domain Parameters", 0),
+    ("Link", 0),
+    ("Object Group", 0),
+    (POLICY_NAME, 0),
+    ("Alternative Name", 2),
+    ("Original Creation Date", 2),
+    ("Comment", 4),
+    ("Description", 4),
+    ("Extractable", 4),
+    ("Sensitive", 4),
+];
+/// A client that sets one of these relies on a restriction that no node would enforce.
+const NOT_ENFORCED: [&str; 5] =
+    [ACTIVATION_DATE, "Deactivation Date", "Process Start Date", "Protect Stop Date", "Usage Limits"];
+
+pub struct Attribute<'a> {
+    pub name: &'a str,
+    /// Its place among the attributes of that name.
+    pub index: u32,
+    pub value: Item,
+}
+
+impl<'a> Attribute<'a> {
+    pub fn parse(item: &'a Item) -> Result<Attribute<'a>> {
+        let index = item.optional(Tag::AttributeIndex, Item::integer)?.unwrap_or(0);
+        Ok(Attribute {
+            name: item.field(Tag::AttributeName)?.text()?,
+            index,
+            value: item.field(Tag::AttributeValue)?.clone(),
+        })
+    }
+
+    /// The index 0 may be left out, but PyKMIP expects it of a name.
+    pub fn into_item(self) -> Item {
+        let index = (self.index > 0 || self.name == NAME).then(|| Tag::AttributeIndex.integer(self.index));
+        Tag::Attribute.structure([Tag::AttributeName.text(self.name)].into_iter().chain(index).chain([self.value]))
+    }
+
+    pub fn activates(&self, now: UnixMs) -> bool {
+        self.name == ACTIVATION_DATE
+            && matches!(self.value.value, Value::DateTime(at) if at <= (now.0 / 1_000) as i64 + SKEW_SECONDS)
+    }
+
+    /// Refuses the attributes that a client cannot set.
+    pub fn stored(&self) -> Result<Stored> {
+        let forbids_export = matches!(
+            (self.name, &self.value.value),
+            ("Sensitive", Value::Boolean(true)) | ("Extractable", Value::Boolean(false))
+        );
+        match self.name {
+            NAME => Ok(Stored::Name(self.value.field(Tag::NameValue)?.text()?.into())),
+            _ if forbids_export => Err(Reason::FeatureNotSupported
+                .because("an attribute cannot forbid Get: withhold the right `export` instead")),
+            name if NOT_ENFORCED.contains(&name) => Err(Reason::FeatureNotSupported
+                .because(format!("this server does not enforce {name}: use Activate and Revoke"))),
+            name if since(name).is_some() => {
+                Ok(Stored::Other(ObjectAttribute { name: name.into(), value: self.value.encode() }))
+            }
+            _ => Err(Reason::InvalidField
+                .because("a client cannot set or change that attribute; the names of its own begin with x-")),
+        }
+    }
+}
+
+fn since(name: &str) -> Option<u32> {
+    DESCRIPTIVE
+        .iter()
+        .find(|(known, _)| *known == name)
+        .map(|(_, minor)| *minor)
+        .or(name.starts_with("x-").then_some(0))
+}
+
+/// An attribute as an object's metadata holds it.
+pub enum Stored {
+    Name(String),
+    Other(ObjectAttribute),
+}
+
+const ABSENT: InvalidRequest = InvalidRequest::BadField("the attribute", "does not exist");
+
+impl Stored {
+    pub fn add_to(&self, metadata: &mut ObjectMetadata) {
+        match self {
+            Stored::Name(name) => metadata.names.push(name.clone()),
+            Stored::Other(attribute) => metadata.attributes.push(attribute.clone()),
+        }
+    }
+
+    pub fn replace_in(&self, metadata: &mut ObjectMetadata, index: u32) -> std::result::Result<(), InvalidRequest> {
+        match self {
+            Stored::Name(name) => metadata.names.get_mut(index as usize).ok_or(ABSENT)?.clone_from(name),
+            Stored::Other(new) => metadata
+                .attributes
+                .iter_mut()
+                .filter(|old| old.name == new.name)
+                .nth(index as usize)
+                .ok_or(ABSENT)?
+                .clone_from(new),
+        }
+        Ok(())
+    }
+
+    pub fn remove_from(
+        &self,
+        ObjectMetadata { names, attributes }: &mut ObjectMetadata,
+    ) -> std::result::Result<(), InvalidRequest> {
+        match self {
+            Stored::Name(name) => _ = names.remove(names.iter().position(|old| old == name).ok_or(ABSENT)?),
+            Stored::Other(one) => _ = attributes.remove(attributes.iter().position(|old| old == one).ok_or(ABSENT)?),
+        }
+        Ok(())
+    }
+}
+
+/// The object that the payload of a Create or a Register asks for.
+pub fn template(req: &Item, now: UnixMs) -> Result<NewObject> {
+    let (kind, template) = (req.field(Tag::ObjectType)?, req.field(Tag::TemplateAttribute)?.structure()?);
+    let kind =
+        ObjectKind::from_number(kind.enumeration()?.into()).ok_or_else(|| kind.must_be("one that Query lists"))?;
+    if template.find(Tag::Name).is_some() {
+        return Err(Reason::ItemNotFound.because("this server has no templates: send the attributes themselves"));
+    }
+    let mut new =
+        NewObject { spec: ObjectSpec::raw(kind, 0, 0, 0), metadata: ObjectMetadata::default(), active: false };
+    for item in template.all(Tag::Attribute) {
+        let attribute = Attribute::parse(item)?;
+        match attribute.name {
+            ALGORITHM => new.spec.algorithm = attribute.value.enumeration()?,
+            LENGTH => new.spec.length_bits = attribute.value.integer()?,
+            USAGE_MASK => new.spec.usage = attribute.value.integer()?,
+            _ if attribute.activates(now) => new.active = true,
+            _ => attribute.stored()?.add_to(&mut new.metadata),
+        }
+    }
+    Ok(new)
+}
+
+/// All attributes of an object that KMIP 1.`minor` knows.
+pub fn of(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'_>> {
+    let mut values = own(object);
+    for name in &object.metadata.names {
+        values.push((NAME, Value::Structure(vec![Tag::NameValue.text(name), Tag::NameType.enumeration(1)])));
+    }
+    let known = object.metadata.attributes.iter().filter(|one| since(&one.name).is_some_and(|since| since <= minor));
+    values.extend(known.filter_map(|one| Some((one.name.as_str(), Item::decode(&one.value).ok()?.value))));
+    if !values.iter().any(|(name, _)| *name == POLICY_NAME) {
+        values.push((POLICY_NAME, Value::Text("default".into())));
+    }
+    let mut all: Vec<Attribute<'_>> = Vec::with_capacity(values.len());
+    for (name, value) in values {
+        let index = all.iter().filter(|before| before.name == name).count() as u32;
+        all.push(Attribute { name, index, value: Tag::AttributeValue.with(value) });
+    }
+    all
+}
+
+/// The attributes that the server sets.
+fn own(object: &ObjectRecord) -> Vec<(&str, Value)> {
+    const DESTROYED_COMPROMISED: u32 = 6;
+    let state = match object.history[..] {
+        [.., (ObjectState::Compromised, _), (ObjectState::Destroyed, _)] => DESTROYED_COMPROMISED,
+        _ => object.state() as u32,
+    };
+    let spec = &object.spec;
+    let mut values = vec![
+        ("Unique Identifier", Value::Text(object.path.id.to_string())),
+        ("Object Type", Value::Enumeration(spec.kind as u32)),
+        ("State", Value::Enumeration(state)),
+        (USAGE_MASK, Value::Integer(spec.usage.cast_signed())),
+        ("Last Change Date", object.updated.into()),
+    ];
+    values.extend((spec.algorithm != 0).then_some((ALGORITHM, Value::Enumeration(spec.algorithm))));
+    values.extend((spec.length_bits != 0).then_some((LENGTH, Value::Integer(spec.length_bits.cast_signed()))));
+    for (state, at) in [(ObjectState::PreActive, object.created)].iter().chain(&object.history) {
+        let name = match state {
+            ObjectState::PreActive => "Initial Date",
+            ObjectState::Active => ACTIVATION_DATE,
+            ObjectState::Deactivated => "Deactivation Date",
+            ObjectState::Compromised => "Compromise Date",
+            ObjectState::Destroyed => "Destroy Date",
+        };
+        values.push((name, (*at).into()));
+    }
+    if spec.kind == ObjectKind::Certificate
+        && let Ok(frame) = Item::decode(&spec.frame)
+    {
+        values.extend(frame.find(Tag::CertificateType).map(|kind| ("Certificate Type", kind.value.clone())));
+    }
+    values
+}

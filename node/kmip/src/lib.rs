@@ -1,0 +1,20 @@
+//! claviger-kmip: translates KMIP 1.0 to 1.4 into calls of the service, on managed objects. Sections are those of KMIP 1.4.
+//!
+//! Must not contain: sockets, TLS, rights, states of objects, anything stored.
+
+mod attributes;
+mod crypto;
+mod failure;
+#[cfg(any(test, feature = "fuzz"))]
+#[doc(hidden)]
+pub mod fuzz;
+mod locate;
+mod managed_object;
+mod message;
+mod operations;
+mod tags;
+pub mod ttlv;
+
+pub use failure::Failure;
+pub use message::{answer, body_bytes, refusal};
+pub use tags::Tag;

@@ -1,0 +1,127 @@
+//! The fields of a request's JSON body. Numbers and booleans may be texts, as the `vault` and `bao` commands send them.
+
+use claviger_core::error::InvalidRequest::{self, BadField, BadRequest, FieldTooLong, TooManyInRequest};
+use data_encoding::BASE64;
+use serde_json::{Map, Value};
+
+const DEPTH_MAX: usize = 8;
+const VALUES_MAX: usize = 16_384;
+const BATCH_ITEMS_MAX: usize = 1_000;
+
+type Parsed<T> = Result<T, InvalidRequest>;
+
+/// A field is removed when it is read, so that the unknown ones remain.
+#[derive(Default)]
+pub struct Fields(Map<String, Value>);
+
+impl Fields {
+    pub fn parse(body: &[u8]) -> Parsed<Fields> {
+        // Files that Windows has saved begin with a byte order mark.
+        let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body).trim_ascii();
+        check_bounds(body)?;
+        match serde_json::from_slice::<Option<_>>(body) {
+            Ok(fields) => Ok(Fields(fields.unwrap_or_default())),
+            Err(_) if body.is_empty() => Ok(Fields::default()),
+            Err(_) => Err(BadRequest("a JSON object in UTF-8 as the body")),
+        }
+    }
+
+    fn take(&mut self, name: &str) -> Option<Value> {
+        self.0.remove(name).filter(|value| !value.is_null())
+    }
+
+    pub fn text(&mut self, name: &'static str) -> Parsed<Option<String>> {
+        match self.take(name) {
+            None => Ok(None),
+            Some(Value::String(text)) => Ok(Some(text)),
+            Some(_) => Err(BadField(name, "must be a string")),
+        }
+    }
+
+    pub fn bytes(&mut self, name: &'static str, bytes_max: usize) -> Parsed<Option<Vec<u8>>> {
+        self.text(name)?.map(|text| base64(name, &text, bytes_max)).transpose()
+    }
+
+    fn scalar<T>(
+        &mut self,
+        name: &'static str,
+        wanted: &'static str,
+        read: impl Fn(&str) -> Option<T>,
+    ) -> Parsed<Option<T>> {
+        let text = self.take(name).map(|value| value.as_str().map_or_else(|| value.to_string(), String::from));
+        text.filter(|text| !text.is_empty()).map(|text| read(&text).ok_or(BadField(name, wanted))).transpose()
+    }
+
+    pub fn number(&mut self, name: &'static str) -> Parsed<Option<u32>> {
+        self.scalar(name, "must be a whole number of 0 or more", |text| text.parse().ok())
+    }
+
+    pub fn flag(&mut self, name: &'static str) -> Parsed<Option<bool>> {
+        self.scalar(name, "must be true or false", |text| text.to_ascii_lowercase().parse().ok())
+    }
+
+    /// Seconds, or a text such as `720h`.
+    pub fn milliseconds(&mut self, name: &'static str) -> Parsed<Option<u64>> {
+        self.scalar(name, "must be seconds, or a time such as 720h or 30d", |text| match text.parse::<u64>() {
+            Ok(seconds) => seconds.checked_mul(1_000),
+            Err(_) => humantime::parse_duration(text).ok()?.as_millis().try_into().ok(),
+        })
+    }
+
+    /// Refuses fields that ask for something. Clients also send them as false, 0 or empty.
+    pub fn refuse(&mut self, names: &[&'static str]) -> Parsed<()> {
+        let is_off = |text: &str| (text == "0" || text.eq_ignore_ascii_case("false")).then_some(());
+        names.iter().try_for_each(|name| self.scalar(name, "is not supported", is_off).map(drop))
+    }
+
+    pub fn batch(&mut self) -> Parsed<Option<Vec<Fields>>> {
+        const BAD: InvalidRequest = BadField("batch_input", "must be a list of 1 to 1,000 objects");
+        let item = |item| if let Value::Object(fields) = item { Ok(Fields(fields)) } else { Err(BAD) };
+        match self.take("batch_input") {
+            None => Ok(None),
+            Some(Value::Array(items)) if (1..=BATCH_ITEMS_MAX).contains(&items.len()) => {
+                items.into_iter().map(item).collect::<Parsed<_>>().map(Some)
+            }
+            Some(_) => Err(BAD),
+        }
+    }
+
+    /// A warning about the fields that were not read. A name that does not look like one may be a misplaced secret, and is not repeated.
+    pub fn ignored(&self) -> Option<String> {
+        let is_name =
+            |name: &str| name.len() <= 32 && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+        let given = self.0.iter().filter(|(_, value)| !value.is_null()).take(16);
+        let names: Vec<&str> = given.map(|(name, _)| if is_name(name) { name } else { "?" }).collect();
+        (!names.is_empty()).then(|| format!("these fields were ignored: {}", names.join(", ")))
+    }
+}
+
+/// Accepts line breaks, which the `base64` command writes.
+pub fn base64(name: &'static str, text: &str, bytes_max: usize) -> Parsed<Vec<u8>> {
+    let too_long = FieldTooLong(name, bytes_max);
+    if text.len() > 2 * bytes_max {
+        return Err(too_long);
+    }
+    let bytes =
+        BASE64.decode(text.replace(['\r', '\n'], "").as_bytes()).map_err(|_| BadField(name, "must be base64"))?;
+    if bytes.len() <= bytes_max { Ok(bytes) } else { Err(too_long) }
+}
+
+/// Before the parser takes any memory: each value costs it 32 bytes or more.
+fn check_bounds(body: &[u8]) -> Parsed<()> {
+    let (mut bytes, mut in_text, mut depth, mut values) = (body.iter(), false, 0_usize, 0);
+    while let Some(byte) = bytes.next() {
+        match (in_text, byte) {
+            (_, b'"') => in_text = !in_text,
+            (true, b'\\') => _ = bytes.next(),
+            (false, b'[' | b'{') => (depth, values) = (depth + 1, values + 1),
+            (false, b']' | b'}') => depth = depth.saturating_sub(1),
+            (false, b',') => values += 1,
+            _ => {}
+        }
+        if depth > DEPTH_MAX || values > VALUES_MAX {
+            return Err(TooManyInRequest("levels or values in the JSON: 8 and 16,384 at most"));
+        }
+    }
+    Ok(())
+}
