@@ -10,6 +10,7 @@ pub mod failover;
 pub mod file;
 pub mod growth;
 pub mod meter;
+pub mod protocols;
 pub mod regions;
 pub mod restore;
 pub mod table;
@@ -38,6 +39,8 @@ pub enum Part {
     Bulk,
     /// Signatures, RSA and key agreement, against the library alone.
     Algorithms,
+    /// An encryption through each protocol, against our own gRPC.
+    Protocols,
     /// `claviger encrypt` of a large file, against `cp` and the cipher alone.
     File,
     /// Durable writes, against etcd's.
@@ -109,7 +112,7 @@ pub async fn in_turns(plan: &Plan, mut cases: Vec<Case>, results: &mut Results) 
 /// Everything that is planned.
 pub async fn run(plan: &Plan, results: &mut Results) -> Result<()> {
     let has = |part| plan.parts.contains(&part);
-    if plan.parts.iter().any(|part| !matches!(part, Part::Growth | Part::Regions)) {
+    if plan.parts.iter().any(|part| !matches!(part, Part::Protocols | Part::Growth | Part::Regions)) {
         let mut cluster = with_ceiling(plan.threads).await?;
         calls::create_key(&cluster).await?;
         if has(Part::Calls) {
@@ -131,6 +134,10 @@ pub async fn run(plan: &Plan, results: &mut Results) -> Result<()> {
         }
         against_etcd(plan, &mut cluster, results).await?;
     }
+    if has(Part::Protocols) {
+        say(format_args!("bench: other protocols, in turns with gRPC"));
+        protocols::against_grpc(plan, results).await?;
+    }
     if has(Part::Growth) {
         say(format_args!("bench: many keys"));
         growth::keys(plan, results).await?;
@@ -149,11 +156,15 @@ async fn with_ceiling(threads: usize) -> Result<Cluster> {
         node.program = "claviger-ceiling".into();
         node.environment.push(("CLAVIGERD_LIMITS_THREADS".into(), threads.to_string()));
     }
+    open(&mut cluster).await?;
+    Ok(cluster)
+}
+
+async fn open(cluster: &mut Cluster) -> Result<()> {
     cluster.start_nodes().await?;
     cluster.init()?;
     cluster.open().await?;
-    cluster.give_roles().await?;
-    Ok(cluster)
+    cluster.give_roles().await
 }
 
 async fn against_etcd(plan: &Plan, cluster: &mut Cluster, results: &mut Results) -> Result<()> {
