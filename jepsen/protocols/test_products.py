@@ -1,0 +1,110 @@
+"""Unmodified products: MongoDB's encryption library, sops and OpenBao. The settings of OpenBao are those of its page in docs/."""
+
+import json
+import re
+from pathlib import Path
+
+import bson
+import pytest
+import requests
+from conftest import TOP, Node, free_port, needs, run, running
+from pymongocrypt.explicit_encrypter import ExplicitEncrypter
+from pymongocrypt.mongocrypt import MongoCryptOptions
+from pymongocrypt.state_machine import MongoCryptCallback
+
+
+class Driver(MongoCryptCallback):
+    """What a MongoDB driver does for libmongocrypt: it carries the bytes of KMIP, and stores the wrapped data key."""
+
+    collection_info = mark_command = close = None
+    bson_encode = staticmethod(bson.encode)
+
+    def __init__(self, node: Node):
+        self.node, self.keys = node, []
+
+    def kms_request(self, kms_context) -> None:
+        with self.node.connect(self.node.kmip) as connection:
+            connection.sendall(kms_context.message)
+            while kms_context.bytes_needed:
+                kms_context.feed(connection.recv(kms_context.bytes_needed) or pytest.fail("no answer"))
+
+    def fetch_keys(self, filter: bytes) -> list[bytes]:
+        return self.keys
+
+    def insert_data_key(self, data_key: bytes) -> bson.Binary:
+        self.keys.append(data_key)
+        return bson.decode(data_key)["_id"]
+
+
+@pytest.mark.parametrize("delegated, rights", [(False, "create,export"), (True, "create,use")])
+def test_mongodb_creates_uses_and_reads_back_a_data_key(node: Node, delegated: bool, rights: str):
+    node.allow_objects(f"mongodb={rights}")
+    driver, value = Driver(node), bson.encode({"v": "4111 1111 1111 1111"})
+    # A new one has no cached keys.
+    library = lambda: ExplicitEncrypter(driver, MongoCryptOptions({"kmip": {"endpoint": f"127.0.0.1:{node.kmip}"}}))
+    key_id = library().create_data_key("kmip", {"delegated": delegated})
+    ciphertext = library().encrypt(value, "AEAD_AES_256_CBC_HMAC_SHA_512-Random", key_id=bytes(key_id))
+    assert b"4111 1111" not in ciphertext and library().decrypt(ciphertext) == value
+
+
+def vault_variables(node: Node) -> dict[str, str]:
+    return dict(
+        HOME=str(node.folder), VAULT_ADDR=node.url,
+        VAULT_CACERT=node.ca, VAULT_CLIENT_CERT=node.cert, VAULT_CLIENT_KEY=node.key,
+    )
+
+
+def test_sops_encrypts_edits_and_decrypts(node: Node, tenant: str, tmp_path: Path):
+    needs("sops")
+    node.admin("key", "create", f"tenants/{tenant}/keys/sops")
+    file, env = tmp_path / "secrets.yaml", vault_variables(node) | dict(EDITOR="sed -i s/first/second/")
+    file.write_text("password: first try\n")
+    run("sops", "encrypt", "--in-place", "--hc-vault-transit", f"{node.url}/v1/{tenant}/keys/sops", file, env=env)
+    node.admin("key", "rotate", f"tenants/{tenant}/keys/sops")
+    run("sops", "edit", file, env=env)
+    assert " try" not in file.read_text()
+    assert run("sops", "decrypt", file, env=env) == "password: second try\n"
+
+
+def test_the_bao_command(node: Node, tenant: str):
+    bao = lambda *words: run("bao", *words, env=vault_variables(node))
+    bao("write", f"{tenant}/keys/k", "auto_rotate_period=720h")
+    ciphertext = bao("write", "-field=ciphertext", f"{tenant}/encrypt/k", "plaintext=dGV4dA==")
+    assert bao("write", "-field=plaintext", f"{tenant}/decrypt/k", f"ciphertext={ciphertext}") == "dGV4dA=="
+    assert json.loads(bao("list", "-format=json", f"{tenant}/keys")) == ["k"]
+
+
+@pytest.mark.parametrize("seal", ["transit", "kmip"])
+def test_openbao_unseals_itself(node: Node, tenant: str, tmp_path: Path, seal: str):
+    node.admin("key", "create", f"tenants/{tenant}/keys/unseal")
+    config = re.search(rf'^seal "{seal}" {{.*?^}}', (TOP / "docs/protocols/openbao.md").read_text(), re.S | re.M)[0]
+    for theirs, ours in {
+        "claviger.example.org:8200": f"127.0.0.1:{node.transit}", "claviger.example.org:5696": f"127.0.0.1:{node.kmip}",
+        "/etc/openbao/ca.crt": node.ca, "/etc/openbao/openbao.crt": node.cert, "/etc/openbao/openbao.key": node.key,
+        '"openbao/"': f'"{tenant}/"', "OBJECT_ID": node.app("object", "create", "unseal", "--tenant", tenant)["object"]["id"],
+    }.items():
+        config = config.replace(theirs, ours)
+    address, peers = (f"127.0.0.1:{free_port()}" for _ in range(2))
+    (tmp_path / "bao.hcl").write_text(f"""{config}
+        api_addr = "http://{address}"
+        cluster_addr = "https://{peers}"
+        storage "raft" {{
+          path = "."
+          performance_multiplier = 1
+        }}
+        listener "tcp" {{
+          address = "{address}"
+          cluster_address = "{peers}"
+          tls_disable = true
+        }}
+    """)
+    health = lambda: requests.get(f"http://{address}/v1/sys/health").status_code
+    server = lambda status: running(
+        tmp_path / "bao.log", lambda: health() == status, "bao", "server", "-config=bao.hcl", env=dict(HOME=str(tmp_path))
+    )
+    with server(501):
+        made = requests.put(f"http://{address}/v1/sys/init", json=dict(recovery_shares=1, recovery_threshold=1))
+        assert made.ok, made.text
+    node.admin("key", "rotate", f"tenants/{tenant}/keys/unseal")
+    with server(200):
+        assert requests.get(f"http://{address}/v1/sys/mounts", headers={"X-Vault-Token": made.json()["root_token"]}).ok

@@ -1,0 +1,26 @@
+"""The integration tests of PyKMIP and hvac, as their source packages hold them."""
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+from conftest import APP, ENVIRONMENT, Node, run
+
+SOURCES = Path(os.environ["CLAVIGER_TEST_CLIENTS"]) / "sources"
+
+
+@pytest.mark.parametrize("source, files, passed", [
+    ("pykmip", ["kmip/tests/integration/services/" + name for name in ("test_integration.py", "test_proxykmipclient.py")], 28),
+    ("hvac", ["tests/integration_tests/api/secrets_engines/test_transit.py"], 16),
+])
+def test_their_own_suite(node: Node, source: str, files: list[str], passed: int):
+    mounts = [f"tenants/hvac{n}/keys/*=encrypt,decrypt,manage" for n in range(50)]
+    node.admin("role", "grant", APP, *mounts, "--objects", "pykmip=create,use,export,destroy")
+    (node.folder / ".pykmip").mkdir(exist_ok=True)
+    (node.folder / ".pykmip/pykmip.conf").write_text(
+        f"[client]\nhost=127.0.0.1\nport={node.kmip}\nca_certs={node.ca}\ncertfile={node.cert}\nkeyfile={node.key}\n"
+    )
+    env = node.variables() | dict(VAULT_ADDR=node.url, PYTHONPATH=f"{Path(__file__).parent}:{ENVIRONMENT['PYTHONPATH']}")
+    options = "-q --tb=short -W ignore -o addopts= -p no:cacheprovider -p their_suites".split()
+    assert f"\n{passed} passed" in run(sys.executable, "-B", "-m", "pytest", *options, *files, env=env, cwd=SOURCES / source)

@@ -1,0 +1,134 @@
+"""Transit: hvac, Tink, the request patterns of Terraform, Spring and Ceph, and bad input."""
+
+import base64
+import json
+from collections.abc import Callable
+
+import hvac
+import pytest
+import requests
+import tink
+from conftest import APP, Node
+from tink import aead
+from tink.integration import hcvault
+
+Send = Callable[..., requests.Response]
+
+
+def b64(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+@pytest.fixture
+def vault(node: Node) -> hvac.Client:
+    return hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca)
+
+
+@pytest.fixture
+def send(node: Node, tenant: str) -> Send:
+    """Sends JSON, or bytes as they are, to a mount that has the key `k`."""
+    def one(path: str, body: object = b"", method: str = "POST", **more: object) -> requests.Response:
+        data = json.dumps(body) if isinstance(body, dict) else body
+        url = f"{node.url}/v1/{tenant}/{path}"
+        return requests.request(method, url, data=data, cert=(node.cert, node.key), verify=node.ca, timeout=20, **more)
+    assert one("keys/k").ok
+    return one
+
+
+def test_tink_wraps_its_data_keys(vault: hvac.Client, tenant: str, send: Send):
+    aead.register()
+    envelope = aead.KmsEnvelopeAead(aead.aead_key_templates.AES256_GCM, hcvault.new_aead(f"/{tenant}/keys/k", vault))
+    ciphertext = envelope.encrypt(b"text", b"row")
+    assert envelope.decrypt(ciphertext, b"row") == b"text"
+    with pytest.raises(tink.TinkError):
+        envelope.decrypt(ciphertext, b"other")
+
+
+def test_terraform_logs_in_and_manages_a_key_to_its_end(node: Node, vault: hvac.Client, tenant: str, send: Send):
+    assert vault.is_authenticated() and not vault.sys.is_sealed()
+    assert vault.auth.token.create(ttl="20m")["auth"]["client_token"] == "certificate"
+    off = dict(exportable=False, allow_plaintext_backup=False, auto_rotate_period=86400)
+    assert send("keys/tf", dict(off, type="aes256-gcm96", derived=False, convergent_encryption=False), "PUT").ok
+    assert "deletion_allowed" in send("keys/tf", method="DELETE").text
+    assert send("keys/tf/config", dict(off, min_decryption_version=1, min_encryption_version=0, deletion_allowed=True)).ok
+    assert send("keys/tf", method="GET").json()["data"]["auto_rotate_period"] == 86400
+    assert send("keys/tf", method="DELETE").status_code == 204
+    assert send("keys/tf", method="GET").json() == {"errors": []}
+    assert send("keys?list=true", method="GET").json()["data"]["keys"] == ["k"]
+    assert node.admin("key", "get", f"tenants/{tenant}/keys/tf")["key"]["versions"][0]["state"] == "destroy_scheduled"
+
+
+def test_a_data_key_is_bound_to_its_context_through_rotation(send: Send):
+    context = dict(context=b64(b"bucket/object"))
+    made = send("datakey/plaintext/k", context).json()["data"]
+    assert "plaintext" not in send("datakey/wrapped/k").json()["data"]
+    send("keys/k/rotate")
+    new = send("rewrap/k", dict(context, ciphertext=made["ciphertext"])).json()["data"]["ciphertext"]
+    send("keys/k/config", dict(min_decryption_version="2"))
+    assert "administrator" in send("keys/k/config", dict(min_decryption_version=1)).text
+    assert send("decrypt/k", dict(context, ciphertext=new)).json()["data"]["plaintext"] == made["plaintext"]
+    for bad in (
+        dict(ciphertext=new), dict(associated_data=context["context"], ciphertext=new),
+        dict(context, ciphertext=made["ciphertext"]), dict(context, ciphertext=new.replace(":v2:", ":v3:")),
+    ):
+        assert send("decrypt/k", bad).status_code == 400
+
+
+def test_a_batch_keeps_its_order_and_names_the_item_that_failed(send: Send):
+    items = [dict(plaintext=b64(bytes(n)), reference=str(n)) for n in range(250)]
+    made = send("encrypt/k", dict(batch_input=items)).json()["data"]["batch_results"]
+    assert send("decrypt/k", dict(batch_input=made)).json()["data"]["batch_results"] == items
+    made[120]["ciphertext"] = "vault:v1:"
+    assert send("decrypt/k", dict(batch_input=made)).status_code == 400
+    partly = send("decrypt/k", dict(batch_input=made, partial_failure_response_code=207))
+    assert partly.status_code == 207
+    assert [one["reference"] for one in partly.json()["data"]["batch_results"] if "error" in one] == ["120"]
+
+
+def test_managing_and_using_are_separate_rights(node: Node, tenant: str, send: Send):
+    key = f"tenants/{tenant}/keys/k"
+    statuses = lambda: [send(path, dict(plaintext="")).status_code for path in ("encrypt/k", "keys/k/rotate", "keys/b")]
+    node.admin("role", "set", APP, "--grant", f"{key}=encrypt")
+    assert statuses() == [200, 403, 403]
+    node.admin("role", "set", APP, "--grant", f"{key}=manage")
+    assert statuses() == [403, 200, 403]
+    node.admin("key", "disable", key)
+    with pytest.raises(AssertionError, match="denied"):
+        node.app("key", "enable", key)
+    assert "denied" in node.audit("--key", key, "--operation", "encrypt")
+
+
+def test_bodies_as_people_send_them(send: Send):
+    wrapped = base64.encodebytes(bytes(100)).decode()
+    made = send("encrypt/k", b"\xef\xbb\xbf" + json.dumps(dict(plaintext=wrapped, colour="red")).encode() + b"\r\n").json()
+    assert "colour" in made["warnings"][0]
+    assert send("decrypt/k", made["data"]).json()["data"]["plaintext"] == b64(bytes(100))
+
+
+def test_bad_input_is_named_and_not_repeated(send: Send):
+    for status, word, path, body in [
+        (400, "JSON", "encrypt/k", b"plaintext=SECRET"),
+        (400, "JSON", "encrypt/k", '{"plaintext": ""}'.encode("utf-16")),
+        (400, "levels", "encrypt/k", b'{"a":' * 9 + b"1" + b"}" * 9),
+        (400, "values", "encrypt/k", dict(a=[0] * 20000)),
+        (400, "base64", "encrypt/k", dict(plaintext="SECRET!")),
+        (400, "missing", "encrypt/k", {}),
+        (400, "too long", "encrypt/k", dict(plaintext=b64(bytes(65537)))),
+        (400, "nonce", "encrypt/k", dict(plaintext="", nonce=b64(bytes(12)))),
+        (400, "batch_input", "encrypt/k", dict(batch_input=[{}] * 1001)),
+        (400, "each item", "encrypt/k", dict(context="YQ==", batch_input=[dict(plaintext="")])),
+        (400, "no key", "encrypt/absent", dict(plaintext="")),
+        (400, "valid name", "encrypt/SECRET", dict(plaintext="")),
+        (400, "not made by Claviger", "decrypt/k", dict(ciphertext="vault:v1:" + b64(bytes(60)))),
+        (400, "derived", "keys/new", dict(derived=True)),
+        (400, "24 hours", "keys/new", dict(auto_rotate_period="1h")),
+        (400, "claviger key export", "export/encryption-key/k", b""),
+        (404, "unsupported", "SECRET/k", b""),
+        (413, "4 MiB", "encrypt/k", bytes((4 << 20) + 1)),
+        (413, "4 MiB", "encrypt/k", iter([bytes(4 << 20), b"in chunks"])),
+    ]:
+        answer = send(path, body)
+        assert answer.status_code == status and word in answer.json()["errors"][0] and "SECRET" not in answer.text
+    assert send("encrypt/k", headers={"X-Long": "x" * 40000}).status_code == 431
+    assert send("datakey/plaintext/k", headers={"X-Vault-Wrap-TTL": "60"}).status_code == 400
+    assert send("keys", method="LIST").json()["data"]["keys"] == ["k"]
