@@ -33,6 +33,8 @@ def test_a_client_needs_a_certificate_and_tls_1_3(node: Node):
             node.connect(port, who=None).recv(1)
         with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
             node.connect(port, newest=ssl.TLSVersion.TLSv1_2)
+    node.admin("operator", "status")
+    assert (node.folder / "node.log").read_text().count("tls12 = true") == 1
 
 
 def test_an_appliance_with_its_own_rsa_key_and_tls_1_2(tmp_path: Path):

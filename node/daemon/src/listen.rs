@@ -20,7 +20,7 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Once},
     task::{Context, Poll},
     time::Duration,
 };
@@ -190,7 +190,7 @@ fn of_one_connection(e: &io::Error) -> bool {
     matches!(e.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset | io::ErrorKind::Interrupted)
 }
 
-/// Takes a new connection through its handshake. A failed handshake ends the connection, and is counted but not logged.
+/// Takes a new connection through its handshake. A failed handshake ends the connection, and is counted.
 async fn receive<I>(
     stream: TcpStream,
     listener_config: Arc<ListenerConfig<I>>,
@@ -233,7 +233,26 @@ fn proven(stream: &TlsStream<TcpStream>) -> Option<(Bytes, Facts)> {
 
 async fn shake(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<TlsStream<TcpStream>> {
     stream.set_nodelay(true)?;
-    TlsAcceptor::from(tls).accept(stream).await
+    TlsAcceptor::from(tls).accept(stream).await.inspect_err(name_mismatch)
+}
+
+/// Logs the two causes that a client's own message does not explain. Each only once, since any stranger can cause them.
+fn name_mismatch(error: &io::Error) {
+    use rustls::PeerIncompatible::*;
+    static TOLD: [Once; 2] = [const { Once::new() }; 2];
+    let Some(rustls::Error::PeerIncompatible(why)) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
+        return;
+    };
+    let (once, advice) = match why {
+        SupportedVersionsExtensionRequired | Tls12NotOfferedOrEnabled => {
+            (&TOLD[0], "it has no TLS 1.3; for KMIP you can set [kmip] tls12 = true")
+        }
+        NoSignatureSchemesInCommon => {
+            (&TOLD[1], "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients]")
+        }
+        _ => return,
+    };
+    once.call_once(|| tracing::warn!("a client could not connect: {advice}"));
 }
 
 /// A connection with a proven certificate. It ends when the certificate expires.
