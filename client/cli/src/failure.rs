@@ -89,7 +89,8 @@ impl From<Error> for Failure {
                  role allow KEY_HASH`",
             ),
             Error::Denied { .. } => Failure::new(message).next(
-                "`claviger cert show FILE` shows who you are; an administrator gives rights with `claviger role grant`",
+                "`claviger cert show FILE` shows who you are; an administrator gives rights with `claviger role grant`, \
+                 but cannot use keys",
             ),
             Error::Unavailable { why, tried, .. } => Failure { passes: true, ..unavailable(message, why, &tried) },
             Error::Broken { .. } => Failure::new(message).next("an operator should read the node's log"),
@@ -116,7 +117,7 @@ fn refused(message: String, reason: &str) -> Failure {
             "an administrator can enable it: `claviger key enable KEY --version N`"
         }
         "destroy_scheduled" => {
-            "to keep it, an administrator runs `claviger key restore KEY --version N`, and then `key enable`"
+            "to keep it, an administrator runs `claviger key restore KEY --version N`, and then `key enable KEY --version N`"
         }
         "protected" => "remove the protection first: `claviger key update KEY --protected=false`",
         "bad_signature" => {

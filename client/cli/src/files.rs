@@ -148,7 +148,8 @@ pub fn bounded(mut from: impl Read, bytes_max: usize) -> std::io::Result<Option<
 
 pub fn text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
     let mut bytes = read(path, bytes_max)?;
-    let text = String::from_utf8(std::mem::take(&mut *bytes)).map_err(|_| at(path, "is not text"))?;
+    let text = String::from_utf8(std::mem::take(&mut *bytes))
+        .map_err(|_| at(path, "is not text").next("if it is UTF-16, save it as UTF-8"))?;
     Ok(Zeroizing::new(text))
 }
 

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::{Report, table, warn};
 use crate::period;
 use crate::settings::Settings;
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, Subcommand};
 use claviger_client::{Client, Error, v1};
 use claviger_core::algorithm::{Algorithm, Family};
@@ -138,8 +138,14 @@ pub struct Create {
 fn algorithms() -> impl TypedValueParser<Value = Algorithm> {
     static NAMES: LazyLock<Vec<String>> =
         LazyLock::new(|| Algorithm::ALL.iter().map(|known| known.word().to_lowercase()).collect());
-    PossibleValuesParser::new(NAMES.iter().map(String::as_str))
-        .try_map(|name| Algorithm::from_word(&name.to_uppercase()).ok_or("unknown"))
+    // Without the alias, clap suggests ecdh_x25519 for it.
+    let value = |name: &'static String| {
+        PossibleValue::new(name.as_str()).aliases((name == "ec_sign_ed25519").then_some("ed25519"))
+    };
+    PossibleValuesParser::new(NAMES.iter().map(value)).try_map(|name| match name.to_uppercase().as_str() {
+        "ED25519" => Ok(Algorithm::EcSignEd25519),
+        name => Algorithm::from_word(name).ok_or("unknown"),
+    })
 }
 
 /// Which keys.

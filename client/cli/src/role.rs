@@ -208,6 +208,9 @@ fn grant(text: &str, settings: &Settings) -> Result<v1::KeyGrant, Failure> {
             return Err(bad());
         }
     }
+    if allowed(&grant).any(Use::is_for_objects) && !key.ends_with("/objects/*") {
+        return Err(bad().next("for the objects of KMIP clients, write --objects TENANT=RIGHTS"));
+    }
     Ok(grant)
 }
 

@@ -230,7 +230,7 @@ fn report(path: &Path, inspected: &Inspected) -> Report {
     });
     let text = format!(
         "cluster     {cluster}, {region}\nimage       {}\nlineage     {}\ngeneration  {}, {} header links\nrevision    {}\n\
-         time        {}, by cluster time\nstate hash  {}\n            {}\nholds       {counted} records, {} bytes\n\
+         time        {}, by cluster time, which moves once a minute\nstate hash  {}\n            {}\nholds       {counted} records, {} bytes\n\
          members     {}\nsigned by   node {}\nopened by   {opened_by}\n\
          restore     onto a new host with new certificates and a node number above {}; its [peers] names where these members listened",
         header.image(),

@@ -176,6 +176,12 @@ async fn write(client: &Client, before: v1::Role, new: Rights, has: &Rights) -> 
 
 fn changed(role: Option<&v1::Role>, revision: u64, has: &Rights, new: &Rights) -> Result<Report, Failure> {
     let (added, removed) = (new - has, has - new);
+    let dropped = &added - &role.map(rights).unwrap_or_default();
+    if !dropped.is_empty() {
+        let why =
+            format!("the role was saved without rights that the node's release does not know: {}", listed(&dropped));
+        return Err(Failure::new(why).next("install this release on every node"));
+    }
     for right in &added {
         match right {
             Right::Key(Use::ExportObjects, all) => warn(&format!(
