@@ -319,17 +319,25 @@ class Keys:
         wrapped = self.buckets[6 + 80 * bucket :][:80]
         return su_open(self.epochs[epoch], "claviger/v1/bucket", ctx(self.lineage, u32(epoch), u16(bucket)), wrapped)
 
+    def objects(self):
+        """Full name, names and spec of each object that is not destroyed."""
+        for place, _ in self.snapshot.table(MATERIAL):
+            if place[1:17] not in (NO_TENANT, b"\xff" * 16):
+                record = Reader(self.open_record(place))
+                record.format(1)
+                name, spec = f"tenants/{record.text()}/objects/{record.raw(16).hex()}", record.raw(14) + lp(record.lp())
+                yield name, [record.text() for _ in range(record.u8())], spec
+
     def object(self, name):
         """The material of tenants/TENANT/objects/ID."""
+        spec = next((spec for found, _, spec in self.objects() if found == name), None)
+        if not spec:
+            sys.exit("the snapshot has no such tenants/TENANT/objects/ID; without --object, all are listed")
         _, tenant, _, id = name.split("/")
-        tenant, id = lp(tenant.encode()), bytes.fromhex(id)
-        tag = lambda part: mac(self.index, b"claviger/v1/record-tag\0", ctx(u8(MATERIAL), tenant, u8(part), id))
-        place = u8(MATERIAL) + mac(self.index, b"claviger/v1/tenant-tag\0", ctx(tenant))[:16] + tag(3)
-        record = Reader(self.open_record(place))
-        record.format(1)
-        assert record.raw(len(tenant) + 16) == tenant + id
-        context = ctx(sha256(name.encode() + record.raw(14) + lp(record.lp())))
-        return su_open(self.bucket_key(id), "claviger/v1/material", context, self.open_record(u8(MATERIAL) + NO_TENANT + tag(4)))
+        id = bytes.fromhex(id)
+        tag = mac(self.index, b"claviger/v1/record-tag\0", ctx(u8(MATERIAL), lp(tenant.encode()), u8(4), id))
+        sealed = self.open_record(u8(MATERIAL) + NO_TENANT + tag)
+        return su_open(self.bucket_key(id), "claviger/v1/material", ctx(sha256(name.encode() + spec)), sealed)
 
     def decrypt(self, data, pairs):
         """Section 9."""
@@ -426,6 +434,8 @@ def main():
         for key in sorted(keys.keys, key=lambda key: key["name"]):
             state = {1: "enabled", 2: "disabled"}[key["state"]]
             print(key["name"], state, f"version {key['primary']}", *(f"{n}={v}" for n, v in key["labels"].items()))
+        for name, names, _ in sorted(keys.objects()):
+            print(name, *map(repr, names))
 
 
 if __name__ == "__main__":
