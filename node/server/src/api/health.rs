@@ -2,7 +2,8 @@
 
 use claviger_proto::v1::{
     approvals_server::ApprovalsServer, audit_server::AuditServer, cluster_server::ClusterServer,
-    crypto_server::CryptoServer, keys_server::KeysServer, roles_server::RolesServer, seal_server::SealServer,
+    crypto_server::CryptoServer, keys_server::KeysServer, objects_server::ObjectsServer, roles_server::RolesServer,
+    seal_server::SealServer,
 };
 use tonic::server::NamedService;
 use tonic_health::ServingStatus;
@@ -36,6 +37,7 @@ impl Health {
         let status = if open { ServingStatus::Serving } else { ServingStatus::NotServing };
         let data_plane = [
             <KeysServer<super::GrpcApi> as NamedService>::NAME,
+            <ObjectsServer<super::GrpcApi> as NamedService>::NAME,
             <CryptoServer<super::GrpcApi> as NamedService>::NAME,
             <RolesServer<super::GrpcApi> as NamedService>::NAME,
             <ApprovalsServer<super::GrpcApi> as NamedService>::NAME,
