@@ -236,6 +236,8 @@ mod tests {
             "OPERATION",
             "PUBLIC_KEY",
             "BOOL",
+            "FORMAT",
+            "VERSION_ID",
             "TENANT",
             "TENANT=RIGHTS",
             "ALGORITHM",

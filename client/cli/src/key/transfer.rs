@@ -47,7 +47,7 @@ pub struct Import {
     #[arg(long)]
     wrapped: bool,
     /// As `key export` printed it. An AES key needs it to decrypt what it has encrypted before.
-    #[arg(long, value_name = "HEX")]
+    #[arg(long, value_name = "VERSION_ID")]
     version_id: Option<String>,
     /// A label; may be repeated, 32 at most.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = pair)]
