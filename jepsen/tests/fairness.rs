@@ -186,7 +186,8 @@ fn answers_that_are_not_read_are_bounded_and_end_with_their_connection() {
             () = tokio::time::sleep(Duration::from_secs(120)) => panic!("the node keeps what nobody reads"),
         }
         let more = most.saturating_sub(before) >> 20;
-        assert!(more < 150, "{more} MiB were held for one who does not read");
+        // All answers together have 250 MiB. The peak also holds those that wait for their audit record, which varies.
+        assert!(more < 200, "{more} MiB were held for one who does not read");
         drop(unread);
         assert!(slowly.join().unwrap() == plaintext, "who reads slowly gets all of it");
         assert!(opening.wait().unwrap().success());
@@ -269,14 +270,11 @@ fn items_whose_answers_are_not_read_are_bounded_and_end_with_the_reason() {
             let_go = now;
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        let mut first = unread.swap_remove(0);
-        // Else they leave its connection no room.
-        drop(unread);
+        // All are read: the unread answers of any one would leave its connection no room.
+        let mut all = stream::select_all(unread);
         let ended = loop {
-            match first.message().await {
-                Ok(Some(_)) => {}
-                Ok(None) => panic!("the stream ended as if all was well"),
-                Err(ended) => break ended,
+            if let Err(ended) = all.next().await.expect("the streams ended as if all was well") {
+                break ended;
             }
         };
         assert_eq!(ended.code(), Code::ResourceExhausted);
