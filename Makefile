@@ -157,7 +157,7 @@ powercut: setup ## The power goes under three real nodes, again and again (root;
 BENCH_PROGRAMS = cargo build --workspace --release $(foreach program,clavigerd claviger claviger-ceiling claviger-kms-plugin bench,--bin $(program))
 
 .PHONY: bench
-bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, ten minutes (ONLY=calls|bulk|algorithms|protocols|file|writes|failover|growth)
+bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, 15 minutes (ONLY=calls|bulk|algorithms|protocols|file|writes|failover|growth)
 	$(BENCH_PROGRAMS)
 	PATH="$(TARGET)/tools:$$PATH" $(TARGET)/release/bench --out $(TARGET)/bench.json $(if $(ONLY),--only $(ONLY))
 
