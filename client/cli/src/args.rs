@@ -248,7 +248,8 @@ mod tests {
                 let known = !names.is_empty() && names.iter().all(|n| HARMLESS.contains(&n.as_str()));
                 assert!(known, "`{path}`: {} takes {names:?}", argument.get_id());
                 for word in ["secret", "password", "passphrase", "token", "pin", "seed"] {
-                    assert!(!argument.get_id().as_str().contains(word), "`{path}`: {}", argument.get_id());
+                    let named = argument.get_id().as_str().replace("wrapping", "").contains(word);
+                    assert!(!named, "`{path}`: {}", argument.get_id());
                 }
             }
         });
