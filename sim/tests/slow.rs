@@ -189,12 +189,13 @@ fn catches_up_after(absence: Duration) {
     simulate(async {
         let (cluster, far) = with_a_far_node(5).await;
         cut_off(&cluster, far);
-        for number in 1..=24 {
+        // More entries than the leader keeps for a node that lags.
+        for number in 1..=200 {
             write(&cluster, number, 1).await;
-            tokio::time::sleep(absence / 24).await;
+            tokio::time::sleep(absence / 200).await;
         }
         cluster.hub.mend();
-        until_it_has(&cluster, far, 24).await;
+        until_it_has(&cluster, far, 200).await;
         assert!(cluster.ledger(far).expect("running").status().installed_index.is_some());
     });
 }
