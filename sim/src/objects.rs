@@ -7,6 +7,7 @@ use crate::papers::Guest;
 use crate::scene::Scene;
 use claviger_core::decide::{NewObject, Role};
 use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{NodeId, Segment};
 use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectSpec};
 use claviger_core::policy::{KeyGrant, Operation, RoleKind, RoleSet, Use, UseSet};
@@ -27,8 +28,8 @@ pub async fn register_and_destroy(scene: Arc<Scene>) {
     let (dice, guest) = (scene.dice("objects"), Guest::new(scene.plan.seed, "service", "database"));
     let owner = ObjectOwner { scene, dice, guest, tenant: "acme".parse().expect("a name") };
     if owner.dice.once_in(4) {
-        while let Some(node) = owner.next_node().await {
-            owner.one_object(node).await;
+        while !owner.scene.is_over() {
+            owner.one_object().await;
         }
     }
 }
@@ -37,11 +38,18 @@ impl ObjectOwner {
     /// None once the run is over.
     async fn next_node(&self) -> Option<NodeId> {
         tokio::time::sleep(Duration::from_millis(self.dice.roll(1..6_000))).await;
-        self.dice.pick(&self.scene.cluster.counted()).copied().filter(|_| !self.scene.is_over())
+        self.any_node().filter(|_| !self.scene.is_over())
+    }
+
+    /// None if the chosen node is down or below the feature level: it would record the refusal under the number of an older call.
+    fn any_node(&self) -> Option<NodeId> {
+        let life = self.scene.cluster.life(*self.dice.pick(&self.scene.cluster.counted())?)?;
+        (life.node.ledger().view().feature_level() >= FeatureLevel::OBJECTS).then_some(life.id)
     }
 
     /// Gives the object up if the answer to a change is lost.
-    async fn one_object(&self, node: NodeId) -> Option<()> {
+    async fn one_object(&self) -> Option<()> {
+        let node = self.next_node().await?;
         let material: Vec<u8> = (0..32).map(|_| self.dice.roll(0..256) as u8).collect();
         self.scene.invariants.clear.watch("the material of an object", &material);
         let path = self.register(node, SecretBytes::take(material.clone())).await?;
@@ -98,8 +106,7 @@ impl ObjectOwner {
     }
 
     async fn export(&self, path: &ObjectPath) -> Option<Result<SecretBytes, Error>> {
-        let (errand, path, node) =
-            (self.errand(Operation::ExportObject), path.clone(), *self.dice.pick(&self.scene.cluster.counted())?);
+        let (errand, path, node) = (self.errand(Operation::ExportObject), path.clone(), self.any_node()?);
         let done = errand
             .run(node, |life, ctx| Box::pin(async move { life.node.service().export_object(ctx, path).await }))
             .await;
