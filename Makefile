@@ -7,10 +7,15 @@ export CCACHE_MAXSIZE ?= 5G
 # The compiled C++ is the same wherever the clone lies.
 export CCACHE_NOHASHDIR := 1
 
+# Tests and the demo are built by tools/cargo, which takes conda-forge's RocksDB if `make setup` installed it. Plain `cargo` below
+# always compiles RocksDB.
+CARGO := tools/cargo
+unexport ROCKSDB_LIB_DIR
+
 PROFILE := --profile ci
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 # With the examples, because cargo then takes features as it does for tests: programs alone would all be compiled twice.
-PROGRAMS = cargo build --workspace --bins --examples $(PROFILE)
+PROGRAMS = $(CARGO) build --workspace --bins --examples $(PROFILE)
 # What the demo runs. The example is a small one, for the same reason. Programs that were built for tests are taken, if they are there; and
 # RocksDB out of the compiler cache, if it was compiled for `make package`.
 DEMO = --bin clavigerd --bin claviger --bin claviger-demo --example encrypt --profile $(DEMO_PROFILE) $(DEMO_ROCKSDB)
@@ -31,16 +36,16 @@ help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: setup
-setup: ## Install what is missing through apt; do nothing when all is there
+setup: ## Install what is missing; do nothing when all is there
 	@.ci/setup
 
-.PHONY: setup-build
-setup-build:
-	@.ci/setup build
+.PHONY: setup-build setup-demo
+setup-build setup-demo:
+	@.ci/setup $(@:setup-%=%)
 
 .PHONY: build
 build: setup ## Build everything that tests and the demo use
-	cargo build --workspace --all-targets $(PROFILE)
+	$(CARGO) build --workspace --all-targets $(PROFILE)
 
 # Without --workspace, so that no library has features that only tests want.
 .PHONY: release
@@ -57,8 +62,8 @@ package-check: setup ## Install the package into an empty root, and take the tou
 	deploy/package/check.sh $(or $(FROM),$(TARGET)/ci)
 
 .PHONY: demo
-demo: setup-build ## Three node processes, a ceremony, keys, a killed leader: a story that checks itself (KEEP=1 leaves it running)
-	cargo build --workspace $(DEMO)
+demo: setup-demo ## Three node processes, a ceremony, keys, a killed leader: a story that checks itself (KEEP=1 leaves it running)
+	$(CARGO) build --workspace $(DEMO)
 	$(TARGET)/$(DEMO_PROFILE)/claviger-demo
 
 .PHONY: drill-custody
@@ -71,18 +76,11 @@ drill-region: setup ## A second region takes over, as planned and after a disast
 	$(PROGRAMS)
 	$(TARGET)/ci/claviger-drill region
 
-# cargo-nextest, where it is installed, ends a test that hangs and names it (.config/nextest.toml). Else the whole program that
-# holds the test is ended; its last lines name the tests that had run for more than a minute.
-HOST_VARIABLE = $(shell rustc -vV | sed -n 's/^host: //p' | tr 'a-z-' 'A-Z_')
-
 .PHONY: test
 test: setup ## All tests (no network, no containers)
 	$(PROGRAMS)
-	if cargo nextest --version >/dev/null 2>&1; then \
-		cargo nextest run --workspace $(subst --profile,--cargo-profile,$(PROFILE)) && cargo test --workspace $(PROFILE) --doc; \
-	else \
-		CARGO_TARGET_$(HOST_VARIABLE)_RUNNER="timeout --foreground -k 10 3600" cargo test --workspace $(PROFILE) --no-fail-fast; \
-	fi
+	$(CARGO) nextest run --workspace --cargo-profile ci
+	$(CARGO) test --workspace $(PROFILE) --doc
 
 CLIENTS = $(abspath $(TARGET))/tools/clients
 
@@ -96,17 +94,17 @@ test-protocols: setup ## Unmodified clients of KMIP, Transit, Kubernetes and Goo
 .PHONY: test-root
 test-root: setup ## Keys are in a node's memory while it is open, and gone when it is sealed (root; part of `make test` where that is root's)
 	$(PROGRAMS)
-	cargo test $(PROFILE) -p claviger-jepsen --test memory -- --nocapture
+	$(CARGO) test $(PROFILE) -p claviger-jepsen --test memory -- --nocapture
 
 .PHONY: files
 files: setup ## Many gigabytes through pipes and real nodes, in constant memory (GIB=16)
 	$(PROGRAMS)
-	CLAVIGER_FILES_GIB=$(or $(GIB),16) cargo test $(PROFILE) -p claviger-jepsen --test files
+	CLAVIGER_FILES_GIB=$(or $(GIB),16) $(CARGO) test $(PROFILE) -p claviger-jepsen --test files
 
 .PHONY: lint
 lint: setup ## Format, clippy with warnings as errors, house rules
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets $(PROFILE) -- -D warnings
+	$(CARGO) clippy --workspace --all-targets $(PROFILE) -- -D warnings
 
 # Taken out of its package by .ci/setup, unless it is installed.
 PROMTOOL = $(or $(wildcard $(TARGET)/tools/promtool),promtool)
@@ -116,7 +114,7 @@ deploy-check: setup ## Alert rules and their tests, dashboard, compose file, she
 	$(PROMTOOL) check rules deploy/prometheus/claviger.rules.yml
 	$(PROMTOOL) test rules deploy/prometheus/claviger.rules.test.yml
 	/usr/bin/python3 deploy/check.py $(PROMTOOL)
-	shellcheck .ci/run .ci/setup deploy/*.sh deploy/package/{*.sh,postinst,prerm,postrm} docs/*.sh sim/fuzz/run jepsen/protocols/setup
+	shellcheck .ci/run .ci/setup tools/{cargo,rocksdb-version} deploy/*.sh deploy/package/{*.sh,postinst,prerm,postrm} docs/*.sh sim/fuzz/run jepsen/protocols/setup
 	deploy/rolling-restart.test.sh
 
 .PHONY: sim
@@ -191,21 +189,12 @@ fuzz: fuzz-build ## Every parser that a stranger reaches, a minute each (SECONDS
 
 .PHONY: fuzz-build
 fuzz-build: setup
-	CARGO_TARGET_DIR=$(FUZZ_TARGET_DIR) RUSTFLAGS="$(FUZZ_FLAGS)" \
-		cargo build -p claviger-fuzz --bin fuzz --features search --target $(FUZZ_HOST) $(PROFILE)
-
-# Built into a folder that outlives the clone; a bump of the version installs it anew. Not part of `make ci`: a first build of it
-# takes as long as one of ours.
-DENY_VERSION := 0.20.2
-DENY = $(TARGET)/tools/cargo-deny-$(DENY_VERSION)/bin/cargo-deny
+	RUSTFLAGS="$(FUZZ_FLAGS)" \
+		$(CARGO) build --target-dir $(FUZZ_TARGET_DIR) -p claviger-fuzz --bin fuzz --features search --target $(FUZZ_HOST) $(PROFILE)
 
 .PHONY: deny
-deny: $(DENY) ## Licences, bans and sources of the dependency tree
-	$(DENY) --all-features check bans licenses sources
-
-$(DENY):
-	CARGO_TARGET_DIR=$(TARGET)/tools/build cargo install --locked cargo-deny@$(DENY_VERSION) --root $(TARGET)/tools/cargo-deny-$(DENY_VERSION)
-	rm -rf $(TARGET)/tools/build
+deny: setup ## Licences, bans and sources of the dependency tree
+	$(CARGO) deny --all-features check bans licenses sources
 
 .PHONY: ci
 ci: setup ## Everything that must be green: lints, deploy files, tests, protocols, package (as root), demo, simulator, planted bugs

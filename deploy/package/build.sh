@@ -6,7 +6,8 @@
 #   PROGRAMS   the folder with clavigerd, claviger, claviger-backup and claviger-kms-plugin
 #   OUT        the folder for the two files
 #
-# DEBFULLNAME and DEBEMAIL say who maintains the package, as for Debian's own tools.
+# DEBFULLNAME and DEBEMAIL say who maintains the package, as for Debian's own tools. The programs may need only libraries of Debian's
+# packages; check.sh lifts that with FOR_THIS_MACHINE=1, because its package is thrown away.
 set -euo pipefail
 umask 022
 
@@ -60,6 +61,8 @@ completions() {
 
 # What Debian wants to know of a package.
 describe() {
+  local depends
+  depends=$(libraries)
   cat > "$doc/copyright" <<END
 Copyright: the contributors to Claviger.
 Claviger is licensed under the Apache License, version 2.0: see /usr/share/common-licenses/Apache-2.0.
@@ -81,7 +84,7 @@ Version: $debian_version
 Architecture: $(dpkg --print-architecture)
 Maintainer: $maintainer
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f 1)
-Depends: $(libraries), procps, systemd | systemd-standalone-sysusers, systemd | systemd-standalone-tmpfiles
+Depends: $depends, procps, systemd | systemd-standalone-sysusers, systemd | systemd-standalone-tmpfiles
 Suggests: jq, openssh-client
 Section: admin
 Priority: optional
@@ -100,7 +103,13 @@ END
 libraries() {
   mkdir -p "$work/debian"
   touch "$work/debian/control"
-  (cd "$work" && dpkg-shlibdeps -O "$root"/usr/bin/* 2>/dev/null) | sed 's/^shlibs:Depends=//'
+  # Its warnings are about the missing debian/ folder, so they are shown only if it fails.
+  if ! (cd "$work" && dpkg-shlibdeps ${FOR_THIS_MACHINE:+--ignore-missing-info} -O "$root"/usr/bin/* > depends 2> warnings); then
+    cat "$work/warnings" >&2
+    echo "package: the programs in $programs need a library that no Debian package holds; build them with: make release" >&2
+    return 1
+  fi
+  sed 's/^shlibs:Depends=//' "$work/depends"
 }
 
 make_tree

@@ -10,8 +10,8 @@ trap 'rm -rf "$work"' EXIT
 root=$work/root
 
 main() {
-  # Little compression: these files are not kept.
-  DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 "$here/build.sh" "$1" "$work/out" > /dev/null
+  # Little compression: these files are not kept. Programs that were built for tests may link conda-forge's RocksDB.
+  FOR_THIS_MACHINE=1 DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 "$here/build.sh" "$1" "$work/out" > /dev/null
   mkdir -p "$root/var/lib/dpkg"
   touch "$root/var/lib/dpkg/status"
 
