@@ -6,8 +6,8 @@
 use crate::config::Files;
 use crate::error::ConfigError;
 use crate::own_certificate::OwnCertificate;
-use crate::pem_file;
-use crate::private_file::is_too_open;
+use claviger_host::pem_file;
+use claviger_host::private_file::is_too_open;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature};

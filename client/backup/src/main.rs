@@ -14,12 +14,11 @@ mod retention;
 mod storage;
 #[cfg(test)]
 mod tests;
-#[path = "../../cli/src/variables.rs"]
-mod variables;
 
 use args::{BackupLocation, Cli, Fetch, Making, Verb};
 use backup::Backup;
 use clap::{CommandFactory, FromArgMatches};
+use claviger_host::variables;
 use destination::Destination;
 use failure::Failure;
 use metrics::Metrics;

@@ -1,8 +1,8 @@
 //! Reads and writes files so that none is lost, half written, or readable by the wrong users.
 
 use crate::failure::Failure;
-use crate::private_file::is_too_open;
 use clap::Args;
+use claviger_host::private_file::is_too_open;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};

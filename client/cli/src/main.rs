@@ -21,8 +21,6 @@ mod diagnose;
 mod display;
 mod failure;
 mod files;
-#[path = "../../../node/daemon/src/config/home.rs"]
-mod home;
 mod html;
 mod inspect;
 mod key;
@@ -36,8 +34,6 @@ mod openpgp;
 mod operator;
 mod output;
 mod period;
-#[path = "../../src/private_file.rs"]
-mod private_file;
 mod proof;
 mod random;
 mod recover;
@@ -57,13 +53,13 @@ mod status;
 mod stream;
 mod tenant;
 mod transcripts;
-mod variables;
 mod whoami;
 mod x509;
 
 use args::{Cli, Verb};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
+use claviger_host::variables;
 use failure::Failure;
 use output::{Format, Out, Report};
 use settings::Settings;

@@ -4,11 +4,11 @@
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::files;
-use crate::home;
 use crate::output::Format;
 use crate::security_key::sign;
 use claviger_client::{Client, Config, ConfigError, Files};
 use claviger_core::name::{KeyName, Segment};
+use claviger_host::home;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -2,13 +2,12 @@
 
 mod plugin;
 mod socket;
-#[path = "../../cli/src/variables.rs"]
-mod variables;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
 use claviger_client::{Client, Config, Files};
 use claviger_core::ciphertext::Context;
 use claviger_core::name::{BadName, KeyName};
+use claviger_host::variables;
 use plugin::Plugin;
 use std::io::Write;
 use std::path::PathBuf;

@@ -23,11 +23,7 @@ mod logs;
 mod network;
 mod outgoing;
 mod peer;
-#[path = "../../../client/src/pem_file.rs"]
-mod pem_file;
 mod pin;
-#[path = "../../../client/src/private_file.rs"]
-mod private_file;
 mod process_metrics;
 mod protocols;
 mod scrape;
@@ -38,6 +34,7 @@ mod write_coalescer;
 
 use claviger_core::crypto::SigningKey;
 use claviger_env::clock::Clock;
+use claviger_host::home;
 use claviger_rocks::OpenFailed;
 use claviger_server::{Ended, StartFailed};
 pub use config::Protocols;
@@ -106,7 +103,7 @@ pub fn develop(data: &Path, listen: SocketAddr, short_periods: bool, protocols: 
     }
     hardening::harden()?;
     // The shell does not replace `~` in `--data=~/dev`.
-    let data = data.to_str().and_then(|text| config::located(Path::new(""), text)).unwrap_or_else(|| data.to_owned());
+    let data = data.to_str().and_then(|text| home::located(Path::new(""), text)).unwrap_or_else(|| data.to_owned());
     let mut home = dev::Home::take(&data, listen)?;
     (home.short_periods, home.config.protocols) = (short_periods, protocols);
     logs::start(&home.config.log);

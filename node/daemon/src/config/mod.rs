@@ -2,7 +2,6 @@
 //!
 //! [`Config::read`] reads every setting. `deploy/clavigerd.example.toml` documents them; a test compares the two.
 
-mod home;
 mod place;
 mod reader;
 mod show;
@@ -10,7 +9,6 @@ mod show;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use home::located;
 pub use place::{Mistake, Mistakes};
 
 use claviger_core::name::{Identity, NodeId, Segment};

@@ -1,7 +1,7 @@
 //! Takes settings from the parsed file by name, remembers their lines, and refuses unknown ones.
 
-use super::home;
 use super::place::{Mistake, Mistakes, nearest};
+use claviger_host::home;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,

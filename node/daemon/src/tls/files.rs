@@ -1,12 +1,12 @@
 //! Reads files of certificates and keys. Limits their size, and names the file in each refusal.
 
 use super::Facts;
-use crate::pem_file;
-use crate::private_file::is_too_open;
 use claviger_core::name::NodeId;
 use claviger_core::secret::{Secret32, SecretBytes};
 use claviger_core::ticket::Ticket;
 use claviger_core::time::UnixMs;
+use claviger_host::pem_file;
+use claviger_host::private_file::is_too_open;
 use rustls::RootCertStore;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::{

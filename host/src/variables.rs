@@ -1,4 +1,4 @@
-//! Environment variables of options. `claviger` and `claviger-backup` each compile this file.
+//! Environment variables of options.
 
 use clap::Command;
 use clap::builder::Resettable;

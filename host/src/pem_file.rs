@@ -1,5 +1,5 @@
 //! Reads certificates and keys from PEM files. Accepts files that were joined without a line break, or that begin with
-//! a byte order mark. The client library and the node both compile this file.
+//! a byte order mark.
 
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
@@ -7,7 +7,7 @@ const BEGIN: &[u8] = b"-----BEGIN ";
 const ENCRYPTED: [&[u8]; 2] = [b"-----BEGIN ENCRYPTED PRIVATE KEY", b"Proc-Type: 4,ENCRYPTED"];
 
 /// All certificates of a file, in order. None if one of them is damaged.
-pub(crate) fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+pub fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     // The parser looks for a certificate only at the beginning of a line.
     let mut lines = Vec::with_capacity(pem.len() + BEGIN.len());
     for (at, byte) in pem.iter().enumerate() {
@@ -20,7 +20,7 @@ pub(crate) fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
 }
 
 /// The first private key of a file, or what the file lacks.
-pub(crate) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
+pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
     let finds = |part: &[u8]| pem.windows(part.len()).position(|window| window == part);
     let begin = finds(BEGIN).unwrap_or(0);
     PrivateKeyDer::from_pem_slice(&pem[begin..]).map_err(|_| {

@@ -1,5 +1,4 @@
-//! Checks who can read a file with a private key, a PIN or another secret. The client library, the command line and the
-//! node all compile this file, so that they accept the same files.
+//! Checks who can read a file with a private key, a PIN or another secret.
 
 use std::{env, fs::Metadata, os::unix::fs::MetadataExt, path::Path};
 
@@ -11,7 +10,7 @@ const ALL_BUT_GROUP_READS: u32 = 0o037;
 /// Whether other users can read or change the file than those who should. Its group may read it if root owns the file,
 /// as Kubernetes mounts secrets for a pod's `fsGroup`, or if it is a systemd credential, in a folder that only the
 /// service can enter.
-pub(crate) fn is_too_open(file: &Path, about: &Metadata) -> bool {
+pub fn is_too_open(file: &Path, about: &Metadata) -> bool {
     let folder = env::var_os("CREDENTIALS_DIRECTORY").filter(|folder| !folder.is_empty());
     let credential = folder.is_some_and(|folder| file.starts_with(folder));
     about.mode() & forbidden(about.uid(), credential) != 0

@@ -1,4 +1,4 @@
-//! Paths that begin in a home folder: `~/` and `$HOME/`, as a shell reads them. The command line compiles this file too.
+//! Paths that begin in a home folder: `~/` and `$HOME/`, as a shell reads them.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 const HOME: [&str; 3] = ["~/", "$HOME/", "${HOME}/"];
 
 /// Resolves a path in a configuration file of the folder `base`. None if it begins in the home folder and `HOME` is not
-/// set. An existing folder named `~` is used as it is: earlier releases created one.
+/// set. An existing folder named `~` is used as it is: 0.1.0 created one.
 pub fn located(base: &Path, given: &str) -> Option<PathBuf> {
     let literal = base.join(given);
     match HOME.into_iter().find_map(|home| given.strip_prefix(home)) {

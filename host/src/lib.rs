@@ -1,0 +1,10 @@
+//! claviger-host: reads files, paths and environment variables, so that the node, the client library and every program accept
+//! the same ones.
+//!
+//! Must not contain: anything about keys of the cluster, or the network.
+
+pub mod home;
+pub mod pem_file;
+pub mod private_file;
+#[cfg(feature = "variables")]
+pub mod variables;
