@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 /// A snapshot that the first release saved.
 fn released() -> Vec<u8> {
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../../jepsen/released/format-1/cluster.tar.gz");
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/compat/format-1/cluster.tar.gz");
     let unpacked = Command::new("tar").args(["-xzOf", archive, "cluster/after.snapshot"]).output().unwrap();
     assert!(unpacked.status.success());
     unpacked.stdout

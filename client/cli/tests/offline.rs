@@ -13,7 +13,7 @@ struct Released {
 
 impl Released {
     fn unpack() -> Released {
-        let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../../jepsen/released/format-1/cluster.tar.gz");
+        let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/compat/format-1/cluster.tar.gz");
         let outer = tempfile::tempdir().unwrap();
         assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(outer.path()).status().unwrap().success());
         let folder = outer.path().join("cluster");

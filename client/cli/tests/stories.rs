@@ -4,8 +4,6 @@
 mod fake;
 #[path = "shared/home.rs"]
 mod home;
-#[path = "../../../jepsen/released/interface.rs"]
-mod interface;
 
 use claviger_client::v1::SealState;
 use fake::{Node, Pki, Script, always};
@@ -74,7 +72,7 @@ fn every_released_exit_status_means_what_it_did() {
         ("operator status: no majority", home.run(&[&alone], &status)),
     ];
     let lines = ended.iter().map(|(what, ended)| format!("exit-claviger {} {what}", code(ended)));
-    interface::keeps_what_is_released(&["exit-claviger"], &lines.collect());
+    claviger_compat::keeps_what_is_released(&["exit-claviger"], &lines.collect());
 }
 
 #[test]

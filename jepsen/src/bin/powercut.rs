@@ -1,7 +1,7 @@
 //! `make powercut`: power cuts under real nodes. Ends with status 0 only when no promise was broken.
 
 use clap::{Parser, ValueEnum};
-use claviger_jepsen::demo::say;
+use claviger_harness::tale::say;
 use claviger_jepsen::power::{Part, Tally, rights, run};
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};

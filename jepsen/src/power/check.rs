@@ -1,13 +1,13 @@
 //! After a cut: everything that was acknowledged is held against what each node shows.
 
 use super::history::{History, Kept, Wrong};
-use crate::book;
-use crate::cluster::Cluster;
-use crate::error::{About, Result};
-use crate::load;
-use crate::pki::Credentials;
 use claviger_client::v1::{Key, ListKeysRequest};
 use claviger_client::{Client, Error};
+use claviger_harness::book;
+use claviger_harness::cluster::Cluster;
+use claviger_harness::error::{About, Result};
+use claviger_harness::load;
+use claviger_harness::pki::Credentials;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,10 +5,10 @@ use super::history::Wrong;
 use super::lots::Lots;
 use super::rounds::round;
 use super::volume::Volume;
-use crate::cluster::Cluster;
-use crate::demo::say;
-use crate::disk::compile;
-use crate::error::Result;
+use claviger_harness::cluster::Cluster;
+use claviger_harness::disk::compile;
+use claviger_harness::error::Result;
+use claviger_harness::tale::say;
 
 /// Cuts of a majority within which a liar must be found out.
 pub const CUTS_MAX: u64 = 20;

@@ -15,8 +15,8 @@ pub mod rounds;
 pub mod volume;
 pub mod writer;
 
-use crate::demo::say;
-use crate::error::Result;
+use claviger_harness::error::Result;
+use claviger_harness::tale::say;
 use grounds::Grounds;
 use liar::Liar;
 use lots::Lots;

@@ -1,8 +1,8 @@
 //! What cutting the power needs of this machine, asked for before anything is begun.
 
 use super::volume::{Volume, cut};
-use crate::error::Result;
-use crate::folder::Folder;
+use claviger_harness::error::Result;
+use claviger_harness::folder::Folder;
 use std::ffi::OsString;
 
 /// Programs, and the Debian packages that have them.

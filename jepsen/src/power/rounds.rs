@@ -4,8 +4,8 @@ use super::check::Verdict;
 use super::grounds::Grounds;
 use super::history::Wrong;
 use super::lots::Lots;
-use crate::demo::say;
-use crate::error::{HarnessError, Result};
+use claviger_harness::error::{HarnessError, Result};
+use claviger_harness::tale::say;
 use std::time::{Duration, Instant};
 
 /// How long the writers write before a cut, in milliseconds: at least, and by lot as much again and more.

@@ -2,9 +2,9 @@
 //! of its journal: from then on nothing reaches the file, and what was not synced before is gone at the next mount.
 
 use super::rights::search_path;
-use crate::error::{About, HarnessError, Result};
-use crate::folder::Folder;
-use crate::pki::path;
+use claviger_harness::error::{About, HarnessError, Result};
+use claviger_harness::folder::Folder;
+use claviger_harness::pki::path;
 use rustix::ioctl::{Setter, ioctl};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -3,12 +3,12 @@
 
 use super::history::{History, Kept};
 use super::lots::Lots;
-use crate::cluster::Cluster;
-use crate::error::{About, Result};
-use crate::pki::Credentials;
-use crate::process::LOOK_EVERY;
 use claviger_client::v1::CreateKeyRequest;
 use claviger_client::{Client, Config, Error, Files};
+use claviger_harness::cluster::Cluster;
+use claviger_harness::error::{About, Result};
+use claviger_harness::pki::Credentials;
+use claviger_harness::process::LOOK_EVERY;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;

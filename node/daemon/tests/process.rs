@@ -1,8 +1,5 @@
 //! Runs the daemon as an operator does: as a process with files and signals.
 
-#[path = "../../../jepsen/released/interface.rs"]
-mod interface;
-
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     collections::BTreeSet,
@@ -139,7 +136,7 @@ fn every_released_metric_is_there_with_its_labels() {
     let rows = page.lines().filter(|line| line.starts_with("| `claviger_") || line.starts_with("| `process_"));
     let cells = rows.map(|row| row.split('|').map(|cell| cell.trim().replace(['`', ','], "")).collect::<Vec<_>>());
     let lines = cells.map(|cells| format!("metric {} {} {}", cells[1], cells[2], cells[3]).trim_end().to_owned());
-    interface::keeps_what_is_released(&["metric"], &lines.collect());
+    claviger_compat::keeps_what_is_released(&["metric"], &lines.collect());
 }
 
 /// Name and type of a metric, as Prometheus stores it, from a line of OpenMetrics.
@@ -294,7 +291,7 @@ fn every_released_exit_status_means_what_it_did() {
     let damaged = output(&["run", "--config", &file]).status;
     let ended = [("stopped", stopped), ("refused", refused), ("usage", usage), ("for people", damaged)];
     let lines = ended.map(|(what, status)| format!("exit-clavigerd {} {what}", status.code().unwrap()));
-    interface::keeps_what_is_released(&["exit-clavigerd"], &lines.into());
+    claviger_compat::keeps_what_is_released(&["exit-clavigerd"], &lines.into());
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What an end of a wire shows of itself, read as the daemon reads it once TLS has proven it: an Ed25519 key, and exactly
 //! one URI that names a node.
 //!
-//! Absent: authorities, dates, and the proof that the bearer holds the key. Those are TLS's, and jepsen's to break.
+//! Absent: authorities, dates, and the proof that the bearer holds the key. TLS checks those, and `tests/e2e` tests it.
 
 use claviger_core::name::{Identity, IdentityKind, NodeId, Segment};
 use claviger_env::network::PeerCertificate;

@@ -1,9 +1,6 @@
 //! Released scripts keep working: no released verb or option is removed or changed, and no released verb needs more
 //! arguments than before.
 
-#[path = "../../../../jepsen/released/interface.rs"]
-mod interface;
-
 use super::Cli;
 use clap::{Arg, Command, CommandFactory};
 use std::collections::BTreeSet;
@@ -56,12 +53,12 @@ fn today() -> BTreeSet<String> {
 
 #[test]
 fn every_released_verb_and_option_is_there() {
-    interface::keeps_what_is_released(&["verb", "option", "choice", "variable"], &today());
+    claviger_compat::keeps_what_is_released(&["verb", "option", "choice", "variable"], &today());
 }
 
 #[test]
 fn no_released_verb_asks_for_more_than_it_did() {
-    let released: BTreeSet<&str> = interface::RELEASED.lines().collect();
+    let released: BTreeSet<&str> = claviger_compat::RELEASED.lines().collect();
     let was_there = |required: &str| {
         let verb = required.rsplit_once(' ').map(|(verb, _)| verb.replacen("required", "verb", 1));
         verb.is_some_and(|verb| released.contains(&*verb))

@@ -1,8 +1,5 @@
 //! Checks that no released code or reason was removed or changed: programs decide by them what to do next.
 
-#[path = "../../../../../jepsen/released/interface.rs"]
-mod interface;
-
 use super::*;
 use claviger_core::error::InternalError;
 
@@ -14,5 +11,5 @@ fn every_released_reason_is_there_with_its_code() {
         .map(|failure| row(&failure))
         .map(|(code, word)| (word, code));
     let all = refused.chain(unavailable).chain(others).map(|(word, code)| format!("reason {word} {code:?}"));
-    interface::keeps_what_is_released(&["reason"], &all.collect());
+    claviger_compat::keeps_what_is_released(&["reason"], &all.collect());
 }

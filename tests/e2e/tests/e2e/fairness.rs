@@ -1,0 +1,283 @@
+//! What one program asks leaves the others their part, and the node its memory.
+
+use claviger_harness::cluster::{Cluster, SETTLED_WITHIN};
+use claviger_harness::flood::{Calls, Take};
+use claviger_harness::memory::resident_bytes;
+use claviger_harness::metrics::metric;
+use claviger_harness::pki::{Credentials, path};
+use claviger_harness::process::LOOK_EVERY;
+use claviger_harness::stage::{WITNESS, alone, create};
+use claviger_proto::v1::{
+    CreateKeyRequest, EncryptRequest, GetClusterStatusRequest, GetKeyRequest, ListKeysRequest, PipelineRequest,
+    TailAuditRequest, pipeline_request::Ask, pipeline_response::Outcome,
+};
+use futures_util::{StreamExt, future::try_join_all, stream};
+use prost::Message;
+use rustix::process::{Pid, Signal, kill_process};
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tonic::Code;
+
+const LIST: &str = "/claviger.v1.Keys/ListKeys";
+const STATUS: &str = "/claviger.v1.Cluster/GetClusterStatus";
+const TAIL: &str = "/claviger.v1.Audit/TailAudit";
+/// Audit records that a node keeps in memory, and sends at once.
+const RECORDS: u32 = 1_000;
+/// A good deal longer than another caller waits beside two thousand encryptions, on two processors.
+const WAIT_MAX: Duration = Duration::from_millis(700);
+/// As many as a page of a list holds.
+const KEYS: usize = 256;
+/// Calls over one connection: a little fewer than a node takes.
+const CALLS: usize = 1_000;
+
+/// Answers of that list that a node holds for a caller who reads none, at least: 32 MiB of them.
+const HELD_MIN: usize = 64;
+
+/// A node with so many keys that their list is about 250 KiB long.
+async fn with_keys(purpose: &str) -> Cluster {
+    let cluster = Cluster::start_open(1, purpose).await.unwrap();
+    create(&cluster, WITNESS).await.unwrap();
+    let line = cluster.line(1, &cluster.administrator).await.unwrap();
+    let long = "x".repeat(60);
+    let labels = (0..7).map(|n| (format!("{long}{n}"), long.clone()));
+    let labels: std::collections::HashMap<_, _> = labels.collect();
+    let keys = (1..KEYS).map(|n| {
+        let (name, mut keys) = (format!("tenants/default/keys/k{n}"), line.keys());
+        let ask = CreateKeyRequest { name, labels: labels.clone().into_iter().collect(), ..Default::default() };
+        async move { keys.create_key(ask).await }
+    });
+    try_join_all(keys).await.unwrap();
+    cluster
+}
+
+/// Asks for that list many times at once.
+async fn lists(cluster: &Cluster, who: &Credentials, take: Take) -> Calls {
+    calls(cluster, who, (LIST, &list()), take).await
+}
+
+fn list() -> ListKeysRequest {
+    ListKeysRequest { parent: "tenants/default".into(), page_size: 256, ..Default::default() }
+}
+
+/// Makes a call many times at once.
+async fn calls(cluster: &Cluster, who: &Credentials, call: (&str, &impl Message), take: Take) -> Calls {
+    let to = (cluster.node(1).unwrap().address(), &*cluster.callers.cert(), who);
+    Calls::send(to, call, CALLS, take).await.unwrap()
+}
+
+fn in_flight(cluster: &Cluster) -> usize {
+    let name = "claviger_requests_in_flight{listener=\"clients\"}";
+    metric(cluster, 1, name).unwrap().expect("it is counted") as usize
+}
+
+/// How long another caller waits for a key, one call after the other, while a call is made two thousand times.
+async fn waits_beside(cluster: &Cluster, call: (&str, &impl Message)) -> Vec<Duration> {
+    let other = cluster.line(1, &cluster.service).await.unwrap();
+    let mut reading = Vec::new();
+    for _ in 0..2 {
+        let mut calls = calls(cluster, &cluster.auditor, call, Take::All).await;
+        reading.push(tokio::spawn(async move {
+            for _ in 0..CALLS {
+                calls.answered().await.unwrap().expect("the connection stays");
+            }
+        }));
+    }
+    let mut waits = Vec::new();
+    while !reading.iter().all(JoinHandle::is_finished) {
+        let asked = Instant::now();
+        other.keys().get_key(GetKeyRequest { name: WITNESS.into(), ..Default::default() }).await.unwrap();
+        waits.push(asked.elapsed());
+    }
+    try_join_all(reading).await.unwrap();
+    waits
+}
+
+#[test]
+fn two_thousand_lists_of_one_caller_do_not_keep_others_waiting() {
+    alone(async {
+        let cluster = with_keys("lists").await;
+        let waits = waits_beside(&cluster, (LIST, &list())).await;
+        assert!(waits.len() >= 50, "{} calls of another were answered while {} lists were", waits.len(), 2 * CALLS);
+    });
+}
+
+#[test]
+fn two_thousand_looks_at_the_cluster_or_the_audit_log_do_not_keep_others_waiting() {
+    alone(async {
+        let cluster = Cluster::start_open(3, "looks").await.unwrap();
+        create(&cluster, WITNESS).await.unwrap();
+        let line = cluster.line(1, &cluster.service).await.unwrap();
+        // Each has an audit record of its own.
+        for n in 0..RECORDS {
+            let name = format!("tenants/default/keys/none{n}");
+            line.keys().get_key(GetKeyRequest { name, ..Default::default() }).await.unwrap_err();
+        }
+        let longest = waits_beside(&cluster, (STATUS, &GetClusterStatusRequest {})).await.into_iter().max().unwrap();
+        assert!(longest < WAIT_MAX, "another waited {longest:?} while statuses were made");
+        // None of these calls is refused, as some were without turns.
+        let tail = TailAuditRequest { last: RECORDS, ..Default::default() };
+        let waits = waits_beside(&cluster, (TAIL, &tail)).await;
+        assert!(waits.len() >= 20, "{} calls of another were answered while {} tails were", waits.len(), 2 * CALLS);
+    });
+}
+
+/// A program that stands still, and another that reads a file slowly all the while.
+#[test]
+fn answers_that_are_not_read_are_bounded_and_end_with_their_connection() {
+    alone(async {
+        let cluster = with_keys("unread").await;
+        let pid = cluster.node(1).unwrap().pid().unwrap();
+        // What a node takes on once, as buffers and threads' heaps.
+        let mut first = lists(&cluster, &cluster.auditor, Take::All).await;
+        for _ in 0..CALLS {
+            first.answered().await.unwrap().expect("the connection stays");
+        }
+        drop(first);
+        let before = resident_bytes(pid).unwrap();
+
+        let plaintext: Vec<u8> = (0..24 << 20_u32).map(|n: u32| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+        let (file, sealed) = (cluster.folder.join("file"), cluster.folder.join("file.clav"));
+        std::fs::write(&file, &plaintext).unwrap();
+        let tool = cluster.tool(&cluster.service);
+        tool.must(&["encrypt", "--key", WITNESS, path(&file), "-o", path(&sealed)]).unwrap();
+        let mut opening = tool.start(&["decrypt", "--key", WITNESS, path(&sealed)]).unwrap();
+        let mut from = opening.stdout.take().unwrap();
+        let unread = Arc::new(());
+        let still = Arc::downgrade(&unread);
+        let slowly = thread::spawn(move || {
+            let (mut opened, mut piece) = (Vec::new(), vec![0; 64 << 10]);
+            loop {
+                match from.read(&mut piece).unwrap() {
+                    0 => return opened,
+                    count => opened.extend_from_slice(&piece[..count]),
+                }
+                if still.strong_count() > 0 {
+                    thread::sleep(Duration::from_millis(250));
+                }
+            }
+        });
+
+        let mut calls = lists(&cluster, &cluster.auditor, Take::Little).await;
+        let (begun, mut most) = (Instant::now(), 0);
+        let ended = async { while calls.answered().await.unwrap().is_some() {} };
+        let watching = async {
+            loop {
+                most = most.max(resident_bytes(pid).unwrap());
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        let counted = async {
+            while in_flight(&cluster) < HELD_MIN {
+                assert!(begun.elapsed() < SETTLED_WITHIN, "{} calls are counted", in_flight(&cluster));
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = ended => {}
+            () = watching => {}
+            () = counted => {}
+            () = tokio::time::sleep(Duration::from_secs(120)) => panic!("the node keeps what nobody reads"),
+        }
+        let more = most.saturating_sub(before) >> 20;
+        // All answers together have 250 MiB. The peak also holds those that wait for their audit record, which varies.
+        assert!(more < 200, "{more} MiB were held for one who does not read");
+        drop(unread);
+        assert!(slowly.join().unwrap() == plaintext, "who reads slowly gets all of it");
+        assert!(opening.wait().unwrap().success());
+        while in_flight(&cluster) > 0 {
+            assert!(begun.elapsed() < Duration::from_secs(300), "{} calls are counted still", in_flight(&cluster));
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    });
+}
+
+fn item(id: u64, bytes: usize) -> PipelineRequest {
+    let plaintext = vec![1; bytes].into();
+    PipelineRequest {
+        id,
+        ask: Some(Ask::Encrypt(EncryptRequest { name: WITNESS.into(), plaintext, ..Default::default() })),
+    }
+}
+
+/// Lets a node stand still, or go on.
+fn signal(cluster: &Cluster, node: u64, signal: Signal) {
+    let pid = cluster.node(node).unwrap().pid().unwrap();
+    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
+}
+
+/// A caller sends items on many streams while no majority answers, and reads no answer later; but on one more stream all of them.
+#[test]
+fn items_whose_answers_are_not_read_are_bounded_and_end_with_the_reason() {
+    alone(async {
+        let cluster = Cluster::start_open(3, "items").await.unwrap();
+        create(&cluster, WITNESS).await.unwrap();
+        let pid = cluster.node(1).unwrap().pid().unwrap();
+        let (go, sent) = (watch::Sender::new(false), Arc::new(AtomicUsize::new(0)));
+        let mut unread = Vec::new();
+        for _ in 0..4 {
+            let line = cluster.line(1, &cluster.service).await.unwrap();
+            for _ in 0..25 {
+                let (mut go, sent) = (go.subscribe(), sent.clone());
+                // As much as a node takes of one stream; and it stays open.
+                let items = stream::once(async move { go.wait_for(|go| *go).await.map(drop) }).flat_map(move |_| {
+                    let sent = sent.clone();
+                    stream::iter(0..64).map(move |id| {
+                        sent.fetch_add(1, Ordering::Relaxed);
+                        item(id, 64 << 10)
+                    })
+                });
+                unread.push(line.crypto().pipeline(items.chain(stream::pending())).await.unwrap().into_inner());
+            }
+        }
+        let line = cluster.line(1, &cluster.service).await.unwrap();
+        let (asks, frames) = mpsc::channel::<PipelineRequest>(1);
+        let frames = stream::unfold(frames, async |mut frames| Some((frames.recv().await?, frames)));
+        let mut answers = line.crypto().pipeline(frames).await.unwrap().into_inner();
+
+        let before = resident_bytes(pid).unwrap();
+        [2, 3].iter().for_each(|other| signal(&cluster, *other, Signal::STOP));
+        go.send_replace(true);
+        let mut count = 0;
+        while count == 0 || count != sent.load(Ordering::Relaxed) {
+            count = sent.load(Ordering::Relaxed);
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        let more = resident_bytes(pid).unwrap().saturating_sub(before) >> 20;
+        [2, 3].iter().for_each(|other| signal(&cluster, *other, Signal::CONT));
+        assert!(more < 150, "{more} MiB are held of one caller's items, {count} were sent");
+        cluster.leader(None).await.unwrap();
+
+        let late = "claviger_requests_total{operation=\"Encrypt\",outcome=\"deadline\"}";
+        let (mut let_go, begun) = (0.0, Instant::now());
+        loop {
+            for id in 0..100 {
+                asks.send(item(id, 32)).await.unwrap();
+                let answer = timeout(Duration::from_secs(10), answers.message()).await.expect("an answer in time");
+                assert!(matches!(answer.unwrap().unwrap().outcome, Some(Outcome::Encrypt(_))));
+            }
+            let now = metric(&cluster, 1, late).unwrap().unwrap_or_default();
+            if now > 0.0 && now == let_go {
+                break;
+            }
+            assert!(begun.elapsed() < Duration::from_secs(120), "the node keeps items whose answers nobody reads");
+            let_go = now;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        // All are read: the unread answers of any one would leave its connection no room.
+        let mut all = stream::select_all(unread);
+        let ended = loop {
+            if let Err(ended) = all.next().await.expect("the streams ended as if all was well") {
+                break ended;
+            }
+        };
+        assert_eq!(ended.code(), Code::ResourceExhausted);
+        assert!(ended.message().contains("unread answers on this stream"), "{ended}");
+    });
+}

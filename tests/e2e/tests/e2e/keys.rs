@@ -1,0 +1,217 @@
+//! Keys with real nodes: `openssl` as a second opinion, RSA beside Raft, approved exports, and destroyed material on the disk.
+
+use claviger_client::v1;
+use claviger_core::record::Table;
+use claviger_harness::approval::approved;
+use claviger_harness::cluster::{Cluster, THRESHOLD};
+use claviger_harness::development::{Banner, banner, start_with};
+use claviger_harness::folder::Folder;
+use claviger_harness::load::client_of;
+use claviger_harness::pki::path;
+use claviger_harness::process::Process;
+use claviger_harness::stage::{WITNESS, alone, create, encrypt};
+use claviger_harness::tool::binary;
+use memchr::memmem;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+const TOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+
+fn development_node(folder: &Folder) -> (Process, Banner) {
+    let mut node = start_with(folder, &folder.join("node"), &["--short-periods"]).unwrap();
+    let banner = banner(folder, &mut node).unwrap();
+    (node, banner)
+}
+
+/// Runs a script in the folder of a development node. It can call `admin`, `app`, and `refused TEXT COMMAND...`.
+fn shell(folder: &Folder, script: &str) {
+    const FUNCTIONS: &str = r#"
+        admin() ( . node/env && "$PROGRAM" "$@" )
+        app() ( . node/env-app && "$PROGRAM" "$@" )
+        refused() { if "${@:2}" 2> said; then false; else grep "$1" said || { cat said >&2; false; }; fi; }
+    "#;
+    let mut bash = Command::new("bash");
+    bash.args(["-euxo", "pipefail", "-c", &[FUNCTIONS, script].concat()]).current_dir(folder.path());
+    let ran =
+        bash.env("PROGRAM", binary("claviger").unwrap()).env("HOME", folder.path()).env("TOP", TOP).output().unwrap();
+    let said = String::from_utf8_lossy(&ran.stderr);
+    assert!(ran.status.success(), "{}", &said[said.len().saturating_sub(2_000)..]);
+}
+
+#[test]
+fn openssl_agrees_with_imported_keys_and_weak_ones_are_refused() {
+    let folder = Folder::new("openssl").unwrap();
+    let _node = development_node(&folder);
+    shell(
+        &folder,
+        r#"
+        admin key create wrapper -a rsa_oaep_4096_sha256_aes_256
+        import() { admin key import "$1" "$2" -a "$1" --wrapping-key wrapper; }
+        seq 100000 > long; echo text > short
+        openssl genrsa -traditional -out rsa 2048
+        openssl ecparam -name secp384r1 -genkey | sed 's/$/\r/' > p384
+        openssl genpkey -algorithm x25519 -outform der -out x25519
+
+        signs() {
+            import $1 $2
+            app sign -k $1 long -o ours; openssl dgst "${@:3}" -prverify $2 -signature ours long
+            openssl dgst "${@:3}" -sign $2 long | base64 > theirs; app verify -k $1 -s theirs long
+            refused "not valid" app verify -k $1 -s theirs short
+        }
+        signs ec_sign_p384_sha384 p384 -sha384
+        signs rsa_sign_pkcs1_2048_sha256 rsa -sha256
+        signs rsa_sign_pss_2048_sha256 rsa -sha256 -sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:digest
+        modulus=$(app key public rsa_sign_pss_2048_sha256 --format jwk | jq -r '.n + "=="' | basenc -d --base64url | basenc -w0 --base16)
+        [ "Modulus=$modulus" = "$(openssl rsa -in rsa -noout -modulus)" ]
+
+        printf 0123456789abcdef0123456789abcdef > secret; import hmac_sha512 secret
+        app sign -k hmac_sha512 short | base64 -d | cmp - <(openssl dgst -sha512 -binary -hmac "$(cat secret)" short)
+        refused "more than 64 KiB" app sign -k hmac_sha512 long
+        refused "would replace it" app sign -k hmac_sha512 short -o short
+
+        import rsa_decrypt_oaep_2048_sha256 rsa
+        oaep() { openssl pkeyutl "$1" -inkey rsa -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:sha256; }
+        oaep -encrypt < short | app decrypt -k rsa_decrypt_oaep_2048_sha256 | cmp - short
+        app encrypt -k rsa_decrypt_oaep_2048_sha256 short | oaep -decrypt | cmp - short
+
+        agrees() {
+            import $1 $2; app key public $1 > ours
+            openssl genpkey "${@:3}" -out other; openssl pkey -in other -pubout -out theirs
+            app decapsulate -k $1 theirs | base64 -d | cmp - <(openssl pkeyutl -derive -inkey other -peerkey ours)
+        }
+        agrees ecdh_p384 p384 -algorithm ec -pkeyopt group:P-384
+        agrees ecdh_x25519 x25519 -algorithm x25519
+        refused "curve of this key" app decapsulate -k ecdh_p384 theirs
+
+        refused "at least 2048 bits" import rsa_sign_pss_2048_sha256 <(openssl genrsa 1024)
+        refused "below 65,537" import rsa_sign_pss_2048_sha256 <(openssl genrsa -3 2048)
+        refused "another length" import rsa_sign_pss_3072_sha256 rsa
+        refused "of this algorithm" import ec_sign_p256_sha256 p384
+        refused "passphrase" import ecdh_p384 <(openssl pkey -in p384 -aes256 -passout pass:secret)
+    "#,
+    );
+}
+
+#[test]
+fn keys_that_were_stored_in_format_2_open_also_without_claviger() {
+    let folder = Folder::new("format-2").unwrap();
+    shell(&folder, r#"tar -xzf "$TOP/tests/compat/format-2/keys.tar.gz""#);
+    let _node = development_node(&folder);
+    shell(
+        &folder,
+        r#"
+        admin operator snapshot save --out now.snapshot
+        for name in short long; do
+            app decrypt -k portable -c year=2026 $name.clav | cmp - $name.txt
+            /usr/bin/python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --context year=2026 --decrypt $name.clav | cmp - $name.txt
+        done
+        for file in *.sig; do app verify -k ${file%.sig} -s $file short.txt; done
+        for file in *.pub; do app key public ${file%.pub} | cmp - $file; done
+        same() { admin "${@:2}" --output json | jq --exit-status --slurpfile kept $1 'contains($kept[0] | del(.revision))'; }
+        same states.json key get states
+        same tenant.json tenant get acme
+    "#,
+    );
+}
+
+#[test]
+fn rsa_delays_neither_raft_nor_other_calls() {
+    alone(async {
+        let cluster = Cluster::start_open_with(3, "rsa", &[("CLAVIGERD_LIMITS_THREADS", "1")]).await.unwrap();
+        create(&cluster, WITNESS).await.unwrap();
+        let (name, (leader, _)) = ("tenants/default/keys/rsa", cluster.leader(None).await.unwrap());
+        let tool = cluster.tool_at(leader, &cluster.administrator).unwrap();
+        tool.must(&["key", "create", name, "--algorithm", "rsa_decrypt_oaep_4096_sha256"]).unwrap();
+        let client = client_of(&cluster, &[leader], &cluster.service).unwrap();
+        let ciphertext = client.encrypt(name, "text", &[]).await.unwrap().ciphertext;
+        // These share one stream.
+        let together =
+            futures_util::future::join_all((0..100).map(|_| client.decrypt(name, ciphertext.clone(), &[]))).await;
+        assert!(together.into_iter().all(|clear| clear.unwrap().plaintext == "text"));
+
+        let (line, mut slow) = (cluster.line(leader, &cluster.service).await.unwrap(), tokio::task::JoinSet::new());
+        for _ in 0..BATCHES {
+            let requests =
+                vec![
+                    v1::DecryptRequest { name: name.into(), ciphertext: ciphertext.clone(), ..Default::default() };
+                    10
+                ];
+            let mut crypto = line.crypto();
+            slow.spawn(
+                async move { crypto.batch_decrypt(v1::BatchDecryptRequest { requests, read: None }).await.unwrap() },
+            );
+        }
+        // A write needs several turns of the leader's only thread. If batches ran there, at least one would run between two turns.
+        let (mut keys, mut writes) = (cluster.line(leader, &cluster.administrator).await.unwrap().keys(), 0);
+        while !slow.is_empty() {
+            keys.create_key(v1::CreateKeyRequest { name: format!("{name}-{writes}"), ..Default::default() })
+                .await
+                .unwrap();
+            writes += 1;
+            while slow.try_join_next().map(Result::unwrap).is_some() {}
+        }
+        assert!(writes > BATCHES / 2, "only {writes} writes beside {BATCHES} batches");
+        encrypt(&cluster, leader, WITNESS, b"still here").await.unwrap();
+    });
+}
+
+const BATCHES: usize = 30;
+
+#[test]
+fn each_export_waits_for_custodians_and_an_import_does_where_new_rights_do() {
+    alone(async {
+        let cluster = Cluster::start_open(1, "export").await.unwrap();
+        let (tool, [to, out]) =
+            (cluster.tool(&cluster.administrator), ["to.pem", "out"].map(|name| cluster.folder.join(name)));
+        tool.must(&["key", "create", "free", "--exportable"]).unwrap();
+        tool.must(&["key", "create", "to", "--algorithm", "rsa_decrypt_oaep_3072_sha256"]).unwrap();
+        fs::write(&to, tool.must(&["key", "public", "to"]).unwrap().stdout).unwrap();
+        let export = ["key", "export", "free", "--version", "1", "--to", path(&to), "-o", path(&out)];
+        approved(&cluster, &cluster.custodians[..THRESHOLD], &export).unwrap();
+        fs::remove_file(&out).expect("it was exported");
+        assert!(tool.run(&export).unwrap().stderr.contains("3 more custodians must approve") && !out.exists());
+
+        // The repeated command wraps the file again, and must count as the same call.
+        tool.must(&["key", "create", "wrapper", "--algorithm", "rsa_oaep_4096_sha256_aes_256"]).unwrap();
+        tool.must(&["approval", "policy", "--approvals", "2", "--operation", "SetRole", "--operation", "DeleteRole"])
+            .unwrap();
+        fs::write(&out, [200; 32]).unwrap();
+        let import = ["key", "import", "known", path(&out), "--algorithm", "aes_256_gcm", "--wrapping-key", "wrapper"];
+        approved(&cluster, &cluster.custodians[..2], &import).unwrap();
+    });
+}
+
+fn is_in_any_file(folder: &Path, bytes: &[u8]) -> bool {
+    fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).any(|path| match path.is_dir() {
+        true => is_in_any_file(&path, bytes),
+        false => fs::read(path).is_ok_and(|content| memmem::find(&content, bytes).is_some()),
+    })
+}
+
+#[test]
+fn destroyed_material_leaves_the_log_and_the_table_files() {
+    let folder = Folder::new("destroyed").unwrap();
+    let (node, Banner { administrator, .. }) = development_node(&folder);
+    shell(&folder, "admin key create doomed --destroy-after 1s; admin operator snapshot save --out before.snapshot");
+    // The only record of material: its key has 49 bytes, and its ciphertext begins within the 30 behind.
+    let snapshot = fs::read(folder.join("before.snapshot")).unwrap();
+    let record = memmem::find(&snapshot, &[&[49, Table::Material as u8][..], &[0; 16]].concat()).unwrap();
+    let sealed = &snapshot[record + 120..record + 152];
+    // A node cleans its disk after its initialization, too. That must not be what removes the material.
+    let cleaned = |times| {
+        let began = Instant::now();
+        while fs::read_to_string(node.log()).unwrap().matches("old keys were removed from this disk").count() < times {
+            assert!(began.elapsed() < Duration::from_secs(240), "the disk was not cleaned");
+            // Each step waits for the next change, and each call causes one.
+            administrator.must(&["key", "list"]).unwrap();
+            std::thread::sleep(Duration::from_millis(500));
+        }
+    };
+    cleaned(1);
+    assert!(is_in_any_file(&folder.join("node"), sealed));
+    administrator.must(&["key", "destroy", "doomed", "--all"]).unwrap();
+    cleaned(2);
+    assert!(!is_in_any_file(&folder.join("node"), sealed));
+}

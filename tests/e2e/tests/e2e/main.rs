@@ -1,0 +1,31 @@
+//! The tests with real processes, in one program: each module is a suite. `tests/README.md` says how to run one.
+
+mod audit;
+mod console;
+mod custody;
+mod dev;
+mod evidence;
+mod examples;
+mod fairness;
+mod files;
+mod hsm;
+mod keys;
+mod members;
+mod memory;
+mod outside;
+mod power;
+mod refuses_asks;
+mod refuses_config;
+mod refuses_disks;
+mod refuses_rollback;
+mod refuses_shares;
+mod refuses_strangers;
+mod regions;
+mod rolling;
+mod runbooks;
+mod seals;
+mod search;
+mod security_keys;
+mod snapshots;
+mod tour;
+mod unusual;

@@ -1,0 +1,123 @@
+//! What a node's process holds and shows, as root of its host sees it: keys while it is open, and none when it is sealed.
+
+use claviger_harness::canaries::{Canaries, Canary, work_out};
+use claviger_harness::ceremony::open_share;
+use claviger_harness::cluster::Cluster;
+use claviger_harness::memory::search;
+use claviger_harness::pki::path;
+use claviger_harness::stage::{WITNESS, alone, create, encrypt};
+use claviger_proto::v1::SealState;
+use std::io::Write;
+
+/// Whether this test may read another process' memory. Where everything must be there, it must.
+fn may_search() -> bool {
+    let root = rustix::process::geteuid().is_root();
+    assert!(root || std::env::var("CI").as_deref() != Ok("true"), "CI=true, and memory is not searched without root");
+    if !root {
+        std::io::stderr().write_all(b"NOTHING WAS SEARCHED: that wants root\n").unwrap();
+    }
+    root
+}
+
+fn pid(cluster: &Cluster, node: u64) -> u32 {
+    cluster.node(node).unwrap().pid().unwrap()
+}
+
+/// Which of them stand in that node's memory.
+fn found(cluster: &Cluster, node: u64, canaries: &[&Canary]) -> Vec<(&'static str, Vec<u64>)> {
+    let wanted: Vec<_> = canaries.iter().map(|canary| canary.bytes).collect();
+    let places = search(pid(cluster, node), &wanted).unwrap();
+    canaries.iter().map(|canary| canary.name).zip(places).filter(|(_, places)| !places.is_empty()).collect()
+}
+
+/// Where whoever may look at the process, or at its log, would read it.
+fn shown(cluster: &Cluster, node: u64) -> Vec<u8> {
+    let of_process = ["cmdline", "environ"].map(|file| format!("/proc/{}/{file}", pid(cluster, node)));
+    let log = cluster.node(node).unwrap().log().unwrap().into_bytes();
+    of_process.iter().map(|file| std::fs::read(file).unwrap()).chain([log]).flatten().collect()
+}
+
+/// A secret as it would be written: raw, as hexadecimal, in base64, and as Rust prints bytes.
+fn written(bytes: &[u8]) -> Vec<Vec<u8>> {
+    let base64 = |table: [u8; 2]| {
+        let digits = (b'A'..=b'Z').chain(b'a'..=b'z').chain(b'0'..=b'9').chain(table).collect::<Vec<u8>>();
+        let of_three = |three: &[u8]| {
+            let bits = three.iter().fold(0_usize, |bits, byte| (bits << 8) | usize::from(*byte));
+            [18, 12, 6, 0].map(|shift| digits[(bits >> shift) & 63])
+        };
+        // The last digits depend on what follows.
+        bytes.chunks_exact(3).flat_map(of_three).collect()
+    };
+    let listed = format!("{bytes:?}");
+    let hex = hex::encode(bytes);
+    let (upper, plain) = (hex.to_uppercase().into_bytes(), listed.trim_matches(['[', ']']).into());
+    vec![bytes.to_vec(), hex.into_bytes(), upper, plain, base64(*b"+/"), base64(*b"-_")]
+}
+
+#[test]
+fn the_tool_says_of_nodes_on_this_host_what_is_so() {
+    alone(async {
+        let cluster = Cluster::start(3, "diagnose").await.unwrap();
+        let said = cluster.tool(&cluster.operator).run(&["--output", "json", "operator", "diagnose"]).unwrap();
+        let nodes = said.json().unwrap()["nodes"].as_array().unwrap().clone();
+        let mut missing = false;
+        for node in 1..=3 {
+            let pid = pid(&cluster, node);
+            let measures = &nodes.iter().find(|one| one["pid"] == pid).expect("it is found")["measures"];
+            let good = |what: &str| {
+                let found = measures.as_array().unwrap().iter().find(|one| one["measure"] == what);
+                found.expect("it is measured")["good"].clone()
+            };
+            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+            let has = |line: &str| status.lines().any(|one| one.split_whitespace().eq(line.split(' ')));
+            assert_eq!((good("core dumps"), good("new privileges")), (true.into(), true.into()));
+            assert_eq!(good("user"), !has("Uid: 0 0 0 0"));
+            assert_eq!(
+                (good("capabilities"), good("system calls")),
+                (has("CapEff: 0000000000000000").into(), has("Seccomp: 2").into())
+            );
+            missing |= measures.as_array().unwrap().iter().any(|one| one["good"] == false);
+        }
+        assert_eq!(said.code, i32::from(missing), "{}", said.text());
+    });
+}
+
+#[test]
+fn keys_are_in_memory_while_a_node_is_open_and_gone_when_it_is_sealed() {
+    if !may_search() {
+        return;
+    }
+    alone(async {
+        let cluster = Cluster::start_open(3, "memory").await.unwrap();
+        create(&cluster, WITNESS).await.unwrap();
+        let snapshot = cluster.folder.join("state.snapshot");
+        cluster.tool(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&snapshot)]).unwrap();
+        let Canaries { unsealing, held } = work_out(&cluster, &snapshot, WITNESS).unwrap();
+        let all: Vec<&Canary> = held.iter().chain([&unsealing]).collect();
+        for node in 1..=3 {
+            encrypt(&cluster, node, WITNESS, b"so that its key is there").await.unwrap();
+            let open = found(&cluster, node, &all);
+            let names: Vec<_> = open.iter().map(|(name, _)| *name).collect();
+            let meant: Vec<_> = held.iter().map(|canary| canary.name).collect();
+            assert_eq!(names, meant, "node {node}: what an open node has, and the unsealing secret never");
+        }
+        for node in 1..=3 {
+            // Its answer comes when the keys are wiped.
+            cluster.tool_at(node, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
+        }
+        cluster.settled("sealed", |nodes| nodes.iter().all(|n| n.state() == SealState::Sealed)).await.unwrap();
+        let share = |custodian| open_share(custodian, &cluster.share(custodian)).unwrap().to_payload();
+        let last = |payload: &[u8]| Canary { name: "a share", bytes: *payload.last_chunk().unwrap() };
+        let shares: Vec<Canary> = cluster.custodians.iter().map(|one| last(share(one).expose())).collect();
+        let all: Vec<&Canary> = all.into_iter().chain(&shares).collect();
+        for node in 1..=3 {
+            assert_eq!(found(&cluster, node, &all), [], "left in the memory of node {node}, which is sealed");
+            let shown = shown(&cluster, node);
+            for (canary, form) in
+                all.iter().flat_map(|canary| written(&canary.bytes).into_iter().map(move |f| (canary, f)))
+            {
+                assert!(!shown.windows(form.len()).any(|window| window == form), "{} is shown", canary.name);
+            }
+        }
+    });
+}

@@ -1,0 +1,131 @@
+//! Nodes in two regions: their locations, callers that go on to far nodes, and a region that is lost during a switch.
+
+use claviger_harness::attempts;
+use claviger_harness::cluster::{Cluster, SETTLED_WITHIN, THRESHOLD};
+use claviger_harness::load::{client, client_of, keep_creating};
+use claviger_harness::ports;
+use claviger_harness::process::LOOK_EVERY;
+use claviger_harness::recovery;
+use claviger_harness::regions::{Region, Regions};
+use claviger_harness::stage::{WITNESS, alone, create, decrypt_as, encrypt};
+use std::time::{Duration, Instant};
+
+#[test]
+fn a_list_of_nodes_says_where_each_stands_also_when_it_is_gone() {
+    alone(async {
+        let mut cluster = Cluster::prepare(3, "regions").unwrap();
+        for (node, location) in [(1, "eu-west"), (3, "us-east")] {
+            let environment = &mut cluster.node_mut(node).unwrap().environment;
+            environment.push(("CLAVIGERD_NODE_LOCATION".into(), location.into()));
+        }
+        cluster.start_nodes().await.unwrap();
+        cluster.init().unwrap();
+        cluster.open().await.unwrap();
+        cluster.give_roles().await.unwrap();
+        create(&cluster, WITNESS).await.unwrap();
+
+        let tool = cluster.tool_at(1, &cluster.operator).unwrap();
+        let located = |verb: &str, nodes: &str| {
+            let said = tool.run(&["--output", "json", "operator", verb]).unwrap().json().unwrap();
+            let nodes = said.pointer(nodes).unwrap().as_array().unwrap().clone();
+            nodes.iter().map(|node| node["location"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
+        };
+        let begun = Instant::now();
+        while located("members", "/nodes") != ["eu-west", "", "us-east"] {
+            assert!(begun.elapsed() < SETTLED_WITHIN, "{:?}", located("members", "/nodes"));
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        cluster.node_mut(3).unwrap().kill().unwrap();
+        assert_eq!(located("members", "/nodes"), ["eu-west", "", "us-east"]);
+        assert_eq!(located("status", "/cluster/nodes"), ["eu-west", "", "us-east"]);
+        let shown = tool.run(&["operator", "members"]).unwrap().text();
+        let lost = shown.lines().find(|line| line.starts_with('3')).unwrap();
+        assert!(lost.contains("unreachable") && lost.ends_with("us-east"), "{shown}");
+
+        let far = cluster.node(2).unwrap().address();
+        let addresses = format!("{},{};{far}", cluster.node(3).unwrap().address(), ports::free().unwrap());
+        let tool = cluster.tool(&cluster.service).with("CLAVIGER_ADDR", addresses);
+        let sealed = tool.run_with(&["encrypt", "--key", WITNESS], b"from afar").unwrap();
+        assert_eq!(sealed.code, 0, "{}", sealed.stderr);
+    });
+}
+
+/// A round trip to another continent, in milliseconds: longer than the time between two heartbeats.
+const FAR_MS: u64 = 150;
+
+#[test]
+fn a_node_on_another_continent_follows_and_answers() {
+    alone(async {
+        let (mut cluster, mut regions) = Regions::start("continents", Vec::new()).await.unwrap();
+        regions.distance.set_round_trip_ms(FAR_MS);
+        regions.join(&mut cluster, Region::Second, &[4]).await.unwrap();
+        create(&cluster, WITNESS).await.unwrap();
+        let sealed = encrypt(&cluster, 1, WITNESS, b"from here").await.unwrap();
+        let asked = Instant::now();
+        let clear = decrypt_as(&cluster, 4, &cluster.service, WITNESS, &sealed).await.unwrap();
+        assert_eq!(clear, b"from here");
+        assert!(asked.elapsed() >= Duration::from_millis(FAR_MS), "it answered without asking the leader");
+    });
+}
+
+/// A round trip after which the leader no longer waits for an answer, in milliseconds. Entries still arrive, but the leader never
+/// learns it, so a switch stays half done.
+const TOO_LATE_MS: u64 = 1_500;
+
+/// Kills `lost` while both regions vote, and follows the runbook `region-lost` with `left`.
+async fn lose_a_region_during_a_switch(purpose: &str, lost: [u64; 3], left: [u64; 3]) {
+    let (mut cluster, mut regions) = Regions::start(purpose, Vec::new()).await.unwrap();
+    regions.distance.set_round_trip_ms(40);
+    regions.join(&mut cluster, Region::Second, &[4, 5, 6]).await.unwrap();
+    create(&cluster, WITNESS).await.unwrap();
+    let sealed = encrypt(&cluster, 1, WITNESS, b"before").await.unwrap();
+    cluster.upgraded().await.unwrap();
+    let near = client_of(&cluster, &[1, 2, 3], &cluster.administrator).unwrap();
+    let writer = keep_creating(near.clone(), "tenants/default/keys/k", &cluster.folder.join("logs/k.jsonl")).unwrap();
+    writer.more(20).await.unwrap();
+
+    near.move_votes(&[4, 5, 6], &[1, 2, 3]).await.unwrap();
+    regions.distance.set_round_trip_ms(TOO_LATE_MS);
+    let began = Instant::now();
+    while !cluster.status_at(4).await.unwrap().nodes.iter().any(|node| node.node == 4 && node.votes) {
+        assert!(began.elapsed() < SETTLED_WITHIN, "the switch did not begin");
+    }
+    for node in lost {
+        cluster.node_mut(node).unwrap().kill().unwrap();
+    }
+    cluster.nodes.retain(|node| left.contains(&node.id()));
+    let journal = writer.stop().await.unwrap();
+
+    let status = cluster.status().await.unwrap();
+    let furthest = status.nodes.iter().max_by_key(|node| (node.last_log_index, node.node == status.leader));
+    let survivor = furthest.unwrap().node;
+    cluster.nodes.sort_by_key(|node| node.id() != survivor);
+    let stay: Vec<u64> = left.into_iter().filter(|node| *node != survivor).collect();
+    let digest = recovery::request(&cluster, survivor, &stay).unwrap();
+    for who in &cluster.custodians[..THRESHOLD] {
+        recovery::sign(&cluster, survivor, who, &cluster.share(who), &digest).unwrap();
+    }
+    recovery::start_again(&mut cluster, survivor).await.unwrap();
+    cluster.open().await.unwrap();
+    let promoted = format!("{},{}", stay[0], stay[1]);
+    cluster.tool(&cluster.administrator).must(&["operator", "promote", &promoted, "--wait", "60"]).unwrap();
+
+    let reader = client(&cluster, &cluster.administrator).unwrap();
+    for written in attempts::read(&journal).unwrap().into_iter().filter(|attempt| attempt.ok) {
+        reader.get_key(&written.what).await.expect("every acknowledged key is there");
+    }
+    for node in left {
+        assert_eq!(decrypt_as(&cluster, node, &cluster.service, WITNESS, &sealed).await.unwrap(), b"before");
+    }
+    create(&cluster, "tenants/default/keys/after").await.unwrap();
+}
+
+#[test]
+fn the_old_region_goes_on_when_the_new_one_is_lost_during_a_switch() {
+    alone(lose_a_region_during_a_switch("new-lost", [4, 5, 6], [1, 2, 3]));
+}
+
+#[test]
+fn the_new_region_goes_on_when_the_old_one_is_lost_during_a_switch() {
+    alone(lose_a_region_during_a_switch("old-lost", [1, 2, 3], [4, 5, 6]));
+}

@@ -1,0 +1,135 @@
+//! `deploy/rolling-restart.sh` with real nodes: the test is their supervisor and their custodians, and programs go on working.
+
+use claviger_harness::attempts;
+use claviger_harness::cluster::Cluster;
+use claviger_harness::folder::Folder;
+use claviger_harness::load::{self, Worker};
+use claviger_harness::stage::{WITNESS, alone, create, valid_calls};
+use claviger_harness::tool::binary;
+use claviger_proto::v1::NodeStatus;
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// What stands for `systemctl`: the process of a unit is in a file, and a restart is over when the test says so.
+const SYSTEMCTL: &str = r#"#!/usr/bin/env bash
+unit=${*: -1}
+case $1 in
+  show) cat "$unit.pid" ;;
+  restart)
+    for look in {1..1200}; do
+      if [ -e "$unit.restarted" ]; then exit 0; fi
+      sleep 0.1
+    done
+    exit 1 ;;
+esac
+"#;
+/// Longest that a node may take to stop: it drains what is under way.
+const STOP_WITHIN: Duration = Duration::from_secs(45);
+
+/// The script at work, and the lines that it says.
+struct Script {
+    child: Child,
+    said: mpsc::UnboundedReceiver<String>,
+}
+
+impl Script {
+    fn start(cluster: &Cluster) -> Script {
+        let systemctl = cluster.folder.join("systemctl");
+        std::fs::write(&systemctl, SYSTEMCTL).unwrap();
+        std::fs::set_permissions(&systemctl, PermissionsExt::from_mode(0o755)).unwrap();
+        let programs = binary("claviger").unwrap();
+        let path = format!("{}:{}", programs.parent().unwrap().display(), std::env::var("PATH").unwrap());
+        let tool = cluster.tool(&cluster.operator).with("PATH", path).with("SYSTEMCTL", &systemctl);
+        let tool = tool.with("LOOK_EVERY_S", "0.2").with("WAIT_OPEN_S", "120").with("WAIT_CAUGHT_UP_S", "120");
+        let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/rolling-restart.sh"));
+        let nodes = cluster.nodes.iter().map(|node| format!("{0}=unit:node-{0}", node.id()));
+        command.args(nodes).current_dir(cluster.folder.path()).stdout(Stdio::piped());
+        let mut child = tool.surround(&mut command).spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let (tell, said) = mpsc::unbounded_channel();
+        std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| tell.send(line)));
+        Script { child, said }
+    }
+}
+
+impl Drop for Script {
+    fn drop(&mut self) {
+        // It has ended, unless the test fails.
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}
+
+fn pid_file(folder: &Folder, id: u64) -> PathBuf {
+    folder.join(format!("node-{id}.pid"))
+}
+
+fn note_pid(cluster: &Cluster, id: u64) {
+    let pid = cluster.node(id).unwrap().pid().unwrap();
+    std::fs::write(pid_file(&cluster.folder, id), pid.to_string()).unwrap();
+}
+
+/// What a supervisor does.
+async fn restart(cluster: &mut Cluster, id: u64) {
+    cluster.node_mut(id).unwrap().stop(STOP_WITHIN).unwrap();
+    cluster.restart(id).await.unwrap();
+    note_pid(cluster, id);
+    std::fs::write(cluster.folder.join(format!("node-{id}.restarted")), "").unwrap();
+}
+
+/// That nothing which a program asked for failed, and that it went on to the end.
+async fn nothing_failed(worker: Worker) {
+    worker.more(3).await.unwrap();
+    let attempts = attempts::read(&worker.stop().await.unwrap()).unwrap();
+    let failed: Vec<_> = attempts.iter().filter(|attempt| !attempt.ok).collect();
+    assert!(failed.is_empty(), "of {} calls: {failed:?}", attempts.len());
+}
+
+/// A node came and left for ever: the cluster goes on naming it.
+async fn one_has_left(cluster: &mut Cluster) {
+    cluster.join(4).await.unwrap();
+    let joined = |nodes: &[NodeStatus]| nodes.iter().any(|node| node.node == 4 && node.seated);
+    cluster.settled("joined", joined).await.unwrap();
+    cluster.tool(&cluster.administrator).must(&["operator", "remove", "4", "--yes"]).unwrap();
+    cluster.node_mut(4).unwrap().wait_end(STOP_WITHIN).unwrap();
+    cluster.nodes.pop();
+}
+
+#[test]
+fn a_cluster_is_restarted_node_by_node_and_no_call_fails() {
+    alone(async {
+        let mut cluster = Cluster::start_open(3, "rolling").await.unwrap();
+        one_has_left(&mut cluster).await;
+        create(&cluster, WITNESS).await.unwrap();
+        (1..=3).for_each(|id| note_pid(&cluster, id));
+        let before: BTreeSet<u32> = cluster.nodes.iter().filter_map(|node| node.pid()).collect();
+        let (service, root) = (&cluster.service, &cluster.administrator);
+        let journal = |name: &str| cluster.folder.join(name);
+        let encrypting =
+            load::keep_encrypting(load::client(&cluster, service).unwrap(), WITNESS, &journal("encrypting")).unwrap();
+        let prefix = "tenants/default/keys/while-they-restart-";
+        let creating =
+            load::keep_creating(load::client(&cluster, root).unwrap(), prefix, &journal("creating")).unwrap();
+        let mut script = Script::start(&cluster);
+        let mut last = String::new();
+        while let Some(line) = script.said.recv().await {
+            if line.contains("Custodians open it now") {
+                cluster.open().await.unwrap();
+            } else if let Some(id) = line.strip_suffix(" restarts").and_then(|line| line.rsplit(' ').next()) {
+                restart(&mut cluster, id.parse().unwrap()).await;
+            }
+            last = line;
+        }
+        assert!(script.child.wait().unwrap().success(), "{last}");
+        assert_eq!(last, "rolling-restart: done: the cluster is whole, and nodes 1 2 3 were restarted");
+        nothing_failed(encrypting).await;
+        nothing_failed(creating).await;
+        assert!(cluster.nodes.iter().filter_map(|node| node.pid()).all(|pid| !before.contains(&pid)));
+        valid_calls(&cluster).await.unwrap();
+    });
+}

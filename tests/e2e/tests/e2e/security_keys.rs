@@ -1,0 +1,175 @@
+//! Security keys with real nodes, the real `ssh-keygen`, and a made-up FIDO2 key.
+
+use claviger_client::{Error, Unconfirmed};
+use claviger_harness::approval::{approve, number_of};
+use claviger_harness::cluster::THRESHOLD;
+use claviger_harness::development::{banner, start};
+use claviger_harness::folder::Folder;
+use claviger_harness::pki::uri;
+use claviger_harness::security_key::{Authenticator, PIN};
+use claviger_harness::tool::{Ran, Tool, binary};
+use claviger_harness::{Cluster, load};
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+
+const WITH_PIN: &str = "-t ed25519-sk -O verify-required";
+
+fn run(tool: &Tool, line: &str) -> Ran {
+    tool.run(&line.split(' ').collect::<Vec<_>>()).unwrap()
+}
+
+#[track_caller]
+fn must(tool: &Tool, line: &str) -> Ran {
+    let ran = run(tool, line);
+    assert_eq!(ran.code, 0, "{line}: {}", ran.stderr);
+    ran
+}
+
+#[track_caller]
+fn refused(tool: &Tool, line: &str, words: &str) {
+    let ran = run(tool, line);
+    assert!(ran.code == 1 && ran.stderr.contains(words), "{line}: exit {}: {}", ran.code, ran.stderr);
+}
+
+/// A cluster that requires security keys, and has the disabled key `invoices`. Its administrator has `~/.ssh/claviger`.
+async fn strict(purpose: &str) -> (Cluster, Authenticator, Tool) {
+    let cluster = Cluster::start_open(3, purpose).await.unwrap();
+    cluster.upgraded().await.unwrap();
+    let device = Authenticator::new(&cluster.folder).unwrap();
+    let root = device.with_pin(cluster.tool(&cluster.administrator), PIN);
+    refused(&root, "security-key require", "none is registered for you");
+    must(&root, &format!("security-key add {}.pub", device.make_key("claviger", WITH_PIN).unwrap()));
+    must(&root, "security-key test");
+    assert!(must(&root, "security-key require").text().contains("required since"));
+    // These need no key, and the tool here has none.
+    for line in ["key create invoices", "key rotate invoices", "key disable invoices"] {
+        must(&cluster.tool(&cluster.administrator), line);
+    }
+    (cluster, device, root)
+}
+
+/// Has the custodians approve a call that waits, and gives its command again.
+fn with_custodians(cluster: &Cluster, tool: &Tool, line: &str) -> Ran {
+    let number = number_of(&run(tool, line)).unwrap();
+    for custodian in &cluster.custodians[..THRESHOLD] {
+        let waits = run(tool, line);
+        assert!(number_of(&waits).unwrap() == number && !waits.stderr.contains("touch"), "{}", waits.stderr);
+        assert_eq!(approve(cluster, custodian, &number).unwrap().code, 0);
+    }
+    must(tool, line)
+}
+
+#[tokio::test]
+async fn dangerous_calls_need_pin_and_touch() {
+    let (cluster, device, root) = strict("security-keys").await;
+    let thief = cluster.tool(&cluster.administrator);
+    let enable_with = |file: &str| format!("key enable invoices --security-key {file}");
+    refused(&thief, &enable_with("/nowhere"), "/nowhere: No such file");
+    refused(&device.with_pin(thief.clone(), "0000"), "key enable invoices", "was the PIN right?");
+    let own = device.make_key("thief", WITH_PIN).unwrap();
+    refused(&root, &enable_with(&own), "not registered for you");
+    refused(&root, &format!("security-key add {own}.pub --security-key {own}"), "not registered for you");
+    refused(&root, &format!("security-key add {own}"), "is a private key");
+    let ordinary = device.make_key("ordinary", "-t ed25519").unwrap();
+    refused(&root, &format!("security-key add {ordinary}.pub"), "is an ordinary SSH key");
+    refused(&root, &enable_with(&ordinary), "not one that a security key made");
+    for (name, options, words) in [
+        ("no-pin", "-t ed25519-sk", "without its PIN"),
+        ("no-touch", "-t ed25519-sk -O verify-required -O no-touch-required", "without a touch"),
+    ] {
+        let weak = device.make_key(name, options).unwrap();
+        must(&root, &format!("security-key add {weak}.pub"));
+        refused(&root, &enable_with(&weak), words);
+        refused(&root, &format!("security-key test --security-key {weak}"), words);
+    }
+    refused(&cluster.tool(&cluster.service), "encrypt --key invoices", "disabled");
+
+    let line = format!("{} key enable invoices < /dev/null", binary("claviger").unwrap().display());
+    let shown = device.plugged_into(thief).type_at_prompt(&line, "Enter PIN", PIN).unwrap();
+    assert!(shown.code == 0 && !shown.text().contains(&format!(": {PIN}")), "{}", shown.text());
+    assert!(shown.text().contains("EnableKey needs the PIN") && shown.text().contains("keys/invoices\""));
+    must(&cluster.tool(&cluster.service), "encrypt --key invoices");
+
+    // Other dangerous calls, signed with ECDSA.
+    let spare = device.make_key("spare", "-t ecdsa-sk -O verify-required").unwrap();
+    must(&root, &format!("security-key add {spare}.pub"));
+    let (root, app) = (root.with("CLAVIGER_SECURITY_KEY", &spare), uri("service", "app"));
+    let (secret, hash) = (cluster.folder.join("secret"), "ab".repeat(32));
+    std::fs::write(&secret, [7; 32]).unwrap();
+    let wrapping = "key create wrapping -a rsa_oaep_4096_sha256_aes_256";
+    for line in [wrapping, "key disable invoices --version 1", &format!("role deny {hash}")] {
+        assert!(!must(&root, line).stderr.contains("touch"), "{line}");
+    }
+    for line in [
+        "key update invoices --label b=2 --label a=1",
+        "key enable invoices --version 1",
+        "key destroy invoices --version 1 --yes",
+        &format!("key import imported {} --wrapping-key wrapping -a aes_256_gcm", secret.display()),
+        "tenant set acme --keys 9",
+        &format!("role grant {app} invoices=decrypt"),
+        &format!("role delete {app}"),
+        &format!("role allow {hash}"),
+        &format!("operator join 4 --ticket {}", cluster.folder.join("ticket").display()),
+        "operator rotate-barrier",
+        "operator rotate-root",
+        "approval policy --approvals 3 --operation EnableKey",
+    ] {
+        assert_eq!(must(&root, line).stderr.matches("needs the PIN and a touch").count(), 1, "{line}");
+    }
+    must(&root, "key disable invoices");
+    assert!(with_custodians(&cluster, &root, "key enable invoices").stderr.contains("touch"));
+    let log = must(&cluster.tool(&cluster.auditor), "audit search --operation EnableKey --refused").text();
+    assert!(log.contains("unconfirmed") && log.contains("bad_confirmation"), "{log}");
+}
+
+#[tokio::test]
+async fn a_signature_counts_for_one_request_and_custodians_replace_a_lost_key() {
+    let (mut cluster, device, root) = strict("security-key-lost").await;
+    let (name, folder) = ("tenants/default/keys/invoices", cluster.folder.path().to_owned());
+    let reason = |answer: Result<_, Error>| match answer {
+        Err(Error::Refused { reason, .. }) => reason,
+        other => format!("{other:?}"),
+    };
+    let client = load::client(&cluster, &cluster.administrator).unwrap();
+    assert_eq!(reason(client.enable_key(name).await), "unconfirmed");
+    // A signer that signs once, and then sends the same signature again.
+    let (tool, kept) = (root.clone(), Arc::new(Mutex::new(None)));
+    let client = client.with_security_key(move |call: &Unconfirmed| {
+        let sign = || {
+            std::fs::write(folder.join("statement"), &call.statement).unwrap();
+            let line = "ssh-keygen -Y sign -n claviger -f .ssh/claviger < statement | grep -v -e ----- | base64 -d";
+            tool.surround(Command::new("sh").args(["-c", line]).current_dir(&folder)).output().unwrap().stdout
+        };
+        Ok(kept.lock().unwrap().get_or_insert_with(sign).clone())
+    });
+    client.enable_key(name).await.unwrap();
+    client.disable_key(name).await.unwrap();
+    assert_eq!(reason(client.enable_key(name).await), "bad_confirmation");
+
+    // The first node to be asked knows of no cluster, as after the loss of its disk.
+    let empty = cluster.newcomer(9).unwrap().address();
+    cluster.restart(9).await.unwrap();
+    let addresses = format!("{empty};{}", cluster.node(1).unwrap().address());
+    must(&root.clone().with("CLAVIGER_ADDR", addresses), "key update invoices --label a=a");
+
+    let new = device.make_key("new", WITH_PIN).unwrap();
+    let without_key = cluster.tool(&cluster.administrator);
+    with_custodians(&cluster, &without_key, &format!("security-key replace {new}.pub"));
+    refused(&root, "key enable invoices", "not registered for you");
+    must(&root, &format!("key enable invoices --security-key {new}"));
+    with_custodians(&cluster, &without_key, "security-key require --off");
+    must(&without_key, "key update invoices --label a=b");
+}
+
+#[test]
+fn released_security_keys_open_and_a_cluster_without_custodians_cannot_require_them() {
+    let folder = Folder::new("security-keys-released").unwrap();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../compat/format-2/security-keys.tar.gz");
+    assert!(Command::new("tar").args(["-xzf", archive]).current_dir(folder.path()).status().unwrap().success());
+    let mut node = start(&folder, &folder.join("node")).unwrap();
+    let administrator = banner(&folder, &mut node).unwrap().administrator;
+    let before: serde_json::Value = serde_json::from_slice(&std::fs::read(folder.join("list.json")).unwrap()).unwrap();
+    let listed = must(&administrator, "security-key list --output json").json().unwrap();
+    assert_eq!((&listed["keys"], listed["keys"].as_array().map(Vec::len)), (&before["keys"], Some(2)));
+    refused(&administrator, "security-key require", "has no custodians");
+}

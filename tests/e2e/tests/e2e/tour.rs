@@ -1,0 +1,103 @@
+//! Runs the commands of `docs/tour.md`, `docs/keys-tour.md`, `docs/migrating.md` and `docs/audit.md` as they stand there.
+
+use claviger_harness::folder::Folder;
+use claviger_harness::ports;
+use claviger_harness::tool::binary;
+use std::fs;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
+
+/// Runs all commands of a page in one shell that stops at the first failure; what it ran.
+fn followed(page: &Path) -> String {
+    let programs = binary("claviger").unwrap();
+    let path = format!("{}:{}", programs.parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let mut tour = Command::new("bash");
+    tour.arg(format!("{DOCS}/tour.sh")).arg(page).env("PATH", path).process_group(0);
+    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("CLAVIGER")) {
+        tour.env_remove(name);
+    }
+    let out = tour.output().unwrap();
+    let said = String::from_utf8_lossy(&out.stderr).into_owned();
+    assert!(out.status.success(), "{}\n{said}", String::from_utf8_lossy(&out.stdout));
+    said
+}
+
+#[test]
+fn the_tour_works_as_written() {
+    let said = followed(&Path::new(DOCS).join("tour.md"));
+    for line in ["claviger operator init", "claviger custodian offer", "claviger audit tail"] {
+        assert!(said.contains(line), "the tour did not run {line:?}");
+    }
+}
+
+#[test]
+fn the_tour_of_keys_works_as_written() {
+    let said = followed(&Path::new(DOCS).join("keys-tour.md"));
+    for line in ["openssl dgst", "claviger key restore", "claviger key import", "claviger key export"] {
+        assert!(said.contains(line), "the tour did not run {line:?}");
+    }
+}
+
+/// What stands before the page's own commands: a node with a key, and ciphertexts of another system, one of which it does not open.
+/// A reader's shell has no `pipefail`, so the page must set it.
+const BEFORE: &str = r#"
+```sh
+clavigerd dev --data dev --listen ADDRESS > dev.log 2>&1 &
+node=$!
+until [ -e dev/env ] && . dev/env && claviger operator status > /dev/null 2>&1; do kill -0 $node; sleep 0.2; done
+claviger key create orders
+. dev/env-app
+vault() { [ "$4" != ciphertext=vault:v1:broken ] && echo "${4#ciphertext=vault:v1:}"; }
+mkdir old
+for n in 1 2; do echo "vault:v1:$(echo "order $n" | base64)" > old/$n; done
+echo vault:v1:broken > old/3
+set +o pipefail
+```
+"#;
+const AFTER: &str = r#"
+```sh
+for n in 1 2; do claviger decrypt --key orders new/$n.clav | cmp - <(echo "order $n"); done
+[ ! -e new/3.clav ]
+kill $node; wait $node
+```
+"#;
+
+#[test]
+fn the_ciphertexts_of_another_system_move_as_written() {
+    let folder = Folder::new("migrating").unwrap();
+    let page = folder.join("page.md");
+    let text = fs::read_to_string(Path::new(DOCS).join("migrating.md")).unwrap();
+    let before = BEFORE.replace("ADDRESS", &ports::free().unwrap().to_string());
+    fs::write(&page, [&before, &text, AFTER].concat()).unwrap();
+    let said = followed(&page);
+    assert!(said.contains("not moved: old/3"), "{said}");
+}
+
+/// What stands before the commands of the page about the audit log.
+const NODE: &str = r#"
+```sh
+clavigerd dev --data dev --listen ADDRESS > dev.log 2>&1 &
+node=$!
+until [ -e dev/env ] && . dev/env && claviger operator status > /dev/null 2>&1; do kill -0 $node; sleep 0.2; done
+claviger key create invoices
+"#;
+
+#[test]
+fn every_question_to_the_audit_log_is_answered_as_written() {
+    let folder = Folder::new("questions").unwrap();
+    let page = folder.join("page.md");
+    let text = fs::read_to_string(Path::new(DOCS).join("audit.md")).unwrap();
+    let asked: Vec<&str> =
+        text.lines().filter_map(|line| line.strip_suffix("` |")?.split_once("| `").map(|(_, c)| c)).collect();
+    assert!(asked.len() >= 8, "{asked:?}");
+    let before = NODE.replace("ADDRESS", &ports::free().unwrap().to_string());
+    fs::write(&page, [&before, &asked.join("\n"), "\n[ -s refused.csv ]\nkill $node; wait $node\n```\n"].concat())
+        .unwrap();
+    let said = followed(&page);
+    // A shell does not show where an output goes.
+    let ran = |line: &&str| said.contains(line.split(" > ").next().unwrap_or_default());
+    assert!(asked.iter().all(ran), "{said}");
+}

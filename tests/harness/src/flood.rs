@@ -1,0 +1,228 @@
+//! More than a node should bear: connections that never speak, streams that never end.
+
+use crate::error::{About, Result};
+use crate::node::Settings;
+use crate::pki::Credentials;
+use prost::Message;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use std::net::SocketAddrV4;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+/// Opens connections and says nothing on them. Raises this process's limit of open files first.
+pub async fn half_open(node: SocketAddrV4, count: usize) -> Result<Vec<TcpStream>> {
+    let limit = getrlimit(Resource::Nofile);
+    let wanted = Some(u64::try_from(count).unwrap_or(u64::MAX) + 1_000);
+    let current = limit.current.max(wanted);
+    setrlimit(Resource::Nofile, Rlimit { current, maximum: limit.maximum.max(current) })
+        .about("limit of open files")?;
+    let mut held = Vec::with_capacity(count);
+    for _ in 0..count {
+        held.push(TcpStream::connect(node).await.about("connect")?);
+    }
+    Ok(held)
+}
+
+/// What became of a flood of streams.
+#[derive(Debug, Default)]
+pub struct Flood {
+    /// Streams that the node reset as refused (RFC 9113 §7, REFUSED_STREAM).
+    pub refused: usize,
+    /// Whether it ended the connection (GOAWAY).
+    pub gone: bool,
+}
+
+/// Opens streams on one connection without ever ending a request, as no client library would, and counts refusals.
+pub async fn streams(node: SocketAddrV4, ca: &Path, who: &Credentials, count: usize) -> Result<Flood> {
+    let mut tls = begun(node, ca, who, count).await?;
+    Ok(listen(&mut tls).await)
+}
+
+/// Begins so many requests on one connection, and never sends what they ask. They last as long as it does.
+pub async fn begun(node: SocketAddrV4, ca: &Path, who: &Credentials, count: usize) -> Result<TlsStream<TcpStream>> {
+    let mut tls = connect(node, ca, who, b"h2").await?;
+    tls.write_all(&requests(node, count)?).await?;
+    tls.flush().await?;
+    Ok(tls)
+}
+
+/// The beginning of a connection with so many requests that are not ended.
+fn requests(node: SocketAddrV4, count: usize) -> Result<Vec<u8>> {
+    let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    frame(&mut bytes, SETTINGS, 0, 0, &[]);
+    let headers = request_headers(node, "/claviger.v1.Crypto/Encrypt");
+    for number in 0..count {
+        let stream = u32::try_from(2 * number + 1).about("stream number")?;
+        frame(&mut bytes, HEADERS, END_HEADERS, stream, &headers);
+    }
+    Ok(bytes)
+}
+
+/// Many calls that were sent at once over one connection. Frames are read, and nothing in them: so this end costs next to nothing.
+pub struct Calls {
+    tls: TlsStream<TcpStream>,
+}
+
+/// How much of their answers the other end may send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Take {
+    /// All of it.
+    All,
+    /// The first 64 KiB, and no more: as from a program that stands still, while its system answers for it.
+    Little,
+}
+
+impl Calls {
+    /// Sends a call so many times.
+    pub async fn send(
+        (node, ca, who): (SocketAddrV4, &Path, &Credentials),
+        (path, ask): (&str, &impl Message),
+        count: usize,
+        take: Take,
+    ) -> Result<Calls> {
+        let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        let window = if take == Take::All { i32::MAX as u32 } else { FIRST_WINDOW };
+        let window_of_streams = [&INITIAL_WINDOW_SIZE.to_be_bytes()[..], &window.to_be_bytes()].concat();
+        frame(&mut bytes, SETTINGS, 0, 0, &window_of_streams);
+        if take == Take::All {
+            frame(&mut bytes, WINDOW_UPDATE, 0, 0, &(window - FIRST_WINDOW).to_be_bytes());
+        }
+        let (headers, mut message) = (request_headers(node, path), vec![0]);
+        message.extend(u32::try_from(ask.encoded_len()).about("length")?.to_be_bytes());
+        ask.encode(&mut message).about("message")?;
+        for number in 0..count {
+            let stream = u32::try_from(2 * number + 1).about("stream number")?;
+            frame(&mut bytes, HEADERS, END_HEADERS, stream, &headers);
+            frame(&mut bytes, DATA, END_STREAM, stream, &message);
+        }
+        let mut tls = connect(node, ca, who, b"h2").await?;
+        tls.write_all(&bytes).await?;
+        tls.flush().await?;
+        Ok(Calls { tls })
+    }
+
+    /// Waits for the end of the next answer. None once the node has ended the connection.
+    pub async fn answered(&mut self) -> Result<Option<()>> {
+        while let Ok((kind, flags, payload)) = next_frame(&mut self.tls).await {
+            let mut answer = Vec::new();
+            match (kind, flags) {
+                (PING, 0) => frame(&mut answer, PING, ACK, 0, &payload),
+                (SETTINGS, 0) => frame(&mut answer, SETTINGS, ACK, 0, &[]),
+                (HEADERS | DATA, flags) if flags & END_STREAM != 0 => return Ok(Some(())),
+                _ => continue,
+            }
+            if self.tls.write_all(&answer).await.is_err() || self.tls.flush().await.is_err() {
+                break;
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// A connection as one node has it to another, on which nothing is ever said.
+pub async fn silent_peer(to: &Settings, as_if: &Settings) -> Result<TlsStream<TcpStream>> {
+    let (ca, who) = &as_if.peers;
+    connect(to.listen.peers, ca, who, b"claviger-peer/1").await
+}
+
+/// A connection that nothing was said on yet.
+pub async fn connect(
+    node: SocketAddrV4,
+    ca: &Path,
+    who: &Credentials,
+    protocol: &[u8],
+) -> Result<TlsStream<TcpStream>> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(ca).about(ca.display())?).about("authority")?;
+    let cert = CertificateDer::from_pem_file(&who.cert).about("certificate")?;
+    let key = PrivateKeyDer::from_pem_file(&who.key).about("key")?;
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().about("TLS")?;
+    let mut config = config.with_root_certificates(roots).with_client_auth_cert(vec![cert], key).about("key")?;
+    config.alpn_protocols = vec![protocol.to_vec()];
+    let stream = TcpStream::connect(node).await?;
+    Ok(TlsConnector::from(Arc::new(config)).connect(ServerName::IpAddress((*node.ip()).into()), stream).await?)
+}
+
+/// Reads frames until the node has been silent for a second about refusals, or time is up.
+async fn listen(tls: &mut TlsStream<TcpStream>) -> Flood {
+    let (mut flood, end) = (Flood::default(), Instant::now() + ANSWER_WITHIN);
+    let mut quiet = end;
+    while let Ok(Ok((kind, _, payload))) = timeout_at(quiet.min(end), next_frame(tls)).await {
+        let code = payload.first_chunk::<4>().map(|b| u32::from_be_bytes(*b));
+        match kind {
+            RST_STREAM if code == Some(REFUSED_STREAM) => {
+                flood.refused += 1;
+                quiet = Instant::now() + Duration::from_secs(1);
+            }
+            GOAWAY => {
+                flood.gone = true;
+                break;
+            }
+            _ => {}
+        }
+    }
+    flood
+}
+
+/// Its type, flags and payload.
+async fn next_frame(tls: &mut TlsStream<TcpStream>) -> std::io::Result<(u8, u8, Vec<u8>)> {
+    let mut head = [0; 9];
+    tls.read_exact(&mut head).await?;
+    let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+    let mut payload = vec![0; usize::try_from(length).unwrap_or(usize::MAX)];
+    tls.read_exact(&mut payload).await?;
+    Ok((head[3], head[4], payload))
+}
+
+/// RFC 9113 §4.1.
+fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    let length = u32::try_from(payload.len()).expect("our frames are short");
+    out.extend_from_slice(&length.to_be_bytes()[1..]);
+    out.extend_from_slice(&[kind, flags]);
+    out.extend_from_slice(&stream.to_be_bytes());
+    out.extend_from_slice(payload);
+}
+
+/// A gRPC request's headers, literal and without Huffman coding (RFC 7541 §6.2.2).
+fn request_headers(node: SocketAddrV4, path: &str) -> Vec<u8> {
+    const METHOD_POST: u8 = 0x83;
+    const SCHEME_HTTPS: u8 = 0x87;
+    let mut block = vec![METHOD_POST, SCHEME_HTTPS];
+    let fields =
+        [(":path", path), (":authority", &node.to_string()), ("content-type", "application/grpc"), ("te", "trailers")];
+    for (name, value) in fields {
+        block.push(0);
+        for text in [name, value] {
+            block.push(u8::try_from(text.len()).expect("shorter than 127 bytes"));
+            block.extend_from_slice(text.as_bytes());
+        }
+    }
+    block
+}
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
+const ACK: u8 = 1;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+/// A setting (RFC 9113 §6.5.2), and what it is at first.
+const INITIAL_WINDOW_SIZE: u16 = 4;
+const FIRST_WINDOW: u32 = 65_535;
+const REFUSED_STREAM: u32 = 7;

@@ -1,0 +1,42 @@
+//! claviger-harness: starts real `clavigerd` processes, and does to them what people, programs and faults do. The tests with real
+//! processes, the demo, the benchmarks and `jepsen/` are built on it.
+//!
+//! Must not contain: anything that reaches into a node other than through its ports, its files and its process id. So it never
+//! depends on the server, and a change of the server does not compile it again.
+
+pub mod approval;
+pub mod attempts;
+pub mod book;
+pub mod browser;
+pub mod canaries;
+pub mod ceiling;
+pub mod ceremony;
+pub mod cluster;
+pub mod development;
+pub mod disk;
+pub mod error;
+pub mod flood;
+pub mod folder;
+pub mod forge;
+pub mod hsm;
+pub mod load;
+pub mod memory;
+pub mod metrics;
+pub mod node;
+pub mod openpgp;
+pub mod people;
+pub mod pki;
+pub mod ports;
+pub mod process;
+pub mod proxy;
+pub mod recovery;
+pub mod regions;
+pub mod s3;
+pub mod security_key;
+pub mod stage;
+pub mod tale;
+pub mod tool;
+pub mod wire;
+
+pub use cluster::Cluster;
+pub use error::{About, HarnessError, Result};

@@ -1,0 +1,137 @@
+//! Clients that keep asking while something breaks, each with a journal of its attempts.
+
+use crate::attempts::{Attempt, Journal, now_us};
+use crate::cluster::{Cluster, SETTLED_WITHIN};
+use crate::error::{About, HarnessError, Result};
+use crate::pki::Credentials;
+use crate::process::LOOK_EVERY;
+use claviger_client::{Client, Config, Error, Files, v1};
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
+use tokio::task::JoinHandle;
+
+/// A client of the whole cluster, as a program would make one.
+pub fn client(cluster: &Cluster, who: &Credentials) -> Result<Client> {
+    let all: Vec<_> = cluster.nodes.iter().map(|node| node.id()).collect();
+    client_of(cluster, &all, who)
+}
+
+/// A client that knows these nodes alone.
+pub fn client_of(cluster: &Cluster, nodes: &[u64], who: &Credentials) -> Result<Client> {
+    let known = nodes.iter().map(|id| Ok(cluster.node(*id)?.address().to_string()));
+    let addresses = known.collect::<Result<Vec<_>>>()?;
+    let files = Files { ca: cluster.callers.cert(), cert: who.cert.clone(), key: who.key.clone() };
+    let endpoints = addresses.join(",").parse().about("addresses")?;
+    Client::new(&Config::new(endpoints, files)).about("client")
+}
+
+/// One client at work.
+pub struct Worker {
+    /// Where its attempts stand.
+    pub journal: PathBuf,
+    stop: Arc<AtomicBool>,
+    done: Arc<AtomicU64>,
+    task: JoinHandle<Result<()>>,
+}
+
+impl Worker {
+    /// Successes so far.
+    pub fn successes(&self) -> u64 {
+        self.done.load(Ordering::Acquire)
+    }
+
+    /// Waits for that many more successes.
+    pub async fn more(&self, count: u64) -> Result<()> {
+        let (started, wanted) = (Instant::now(), self.successes() + count);
+        while self.successes() < wanted {
+            if started.elapsed() > SETTLED_WITHIN || self.task.is_finished() {
+                return Err(HarnessError::new(format!(
+                    "{}: no {count} more successes in time",
+                    self.journal.display()
+                )));
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// Lets the attempt under way end, and ends.
+    pub async fn stop(self) -> Result<PathBuf> {
+        self.stop.store(true, Ordering::Release);
+        self.task.await.about("client task")??;
+        Ok(self.journal)
+    }
+}
+
+/// A client that encrypts with one key, again and again.
+pub fn keep_encrypting(client: Client, key: &str, journal: &Path) -> Result<Worker> {
+    let key = key.to_owned();
+    keep(journal, move |number| {
+        let (client, key) = (client.clone(), key.clone());
+        let plaintext = format!("message {number}").into_bytes();
+        (key.clone(), async move { client.encrypt(&key, plaintext, &[]).await.map(|sealed| sealed.revision) })
+    })
+}
+
+/// A client that creates one key after the other: `{prefix}1`, `{prefix}2`.
+pub fn keep_creating(client: Client, prefix: &str, journal: &Path) -> Result<Worker> {
+    let prefix = prefix.to_owned();
+    keep(journal, move |number| {
+        let (client, name) = (client.clone(), format!("{prefix}{number}"));
+        let ask = v1::CreateKeyRequest { name: name.clone(), ..Default::default() };
+        (name, async move { client.create_key(ask).await.map(|made| made.revision) })
+    })
+}
+
+/// Each call answers the revision that it came with.
+fn keep<Called>(journal: &Path, call: impl Fn(u64) -> (String, Called) + Send + 'static) -> Result<Worker>
+where
+    Called: Future<Output = Result<u64, Error>> + Send + 'static,
+{
+    let mut lines = Journal::create(journal)?;
+    let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let (ended, counted) = (stop.clone(), done.clone());
+    let task = tokio::spawn(async move {
+        let mut number = 0;
+        while !ended.load(Ordering::Acquire) {
+            number += 1;
+            let attempt = tried(call(number)).await;
+            lines.write(&attempt)?;
+            counted.fetch_add(u64::from(attempt.ok), Ordering::AcqRel);
+            if !attempt.ok {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        }
+        Ok(())
+    });
+    Ok(Worker { journal: journal.to_owned(), stop, done, task })
+}
+
+async fn tried<Called: Future<Output = Result<u64, Error>>>((what, called): (String, Called)) -> Attempt {
+    let asked_us = now_us();
+    let answer = called.await;
+    let answered_us = now_us();
+    match answer {
+        Ok(revision) => Attempt { what, asked_us, answered_us, ok: true, why: String::new(), revision },
+        Err(error) => Attempt { what, asked_us, answered_us, ok: false, why: error.to_string(), revision: 0 },
+    }
+}
+
+/// The names of all keys, in pages, as an administrator reads them.
+pub async fn all_keys(cluster: &Cluster) -> Result<BTreeSet<String>> {
+    let client = client(cluster, &cluster.administrator)?;
+    let mut ask = v1::ListKeysRequest { parent: "tenants/default".into(), page_size: 256, ..Default::default() };
+    let mut names = BTreeSet::new();
+    loop {
+        let page = client.list_keys(ask.clone()).await.about("list of keys")?;
+        names.extend(page.keys.into_iter().map(|key| key.name));
+        if page.next_page_token.is_empty() {
+            return Ok(names);
+        }
+        ask.page_token = page.next_page_token;
+    }
+}

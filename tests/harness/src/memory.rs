@@ -1,0 +1,72 @@
+//! The memory of a process: its size, and a search of it by root.
+
+use crate::error::{About, Result};
+use memchr::memmem;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+/// Read at once, in bytes.
+const PIECE_BYTES: usize = 1 << 20;
+const PAGE_BYTES: usize = 4_096;
+
+/// Where each of these stands in the writable memory of a process: one list of addresses for each.
+pub fn search(pid: u32, wanted: &[[u8; 32]]) -> Result<Vec<Vec<u64>>> {
+    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).about("the process' maps")?;
+    let memory = File::open(format!("/proc/{pid}/mem")).about("the process' memory: only root reads it")?;
+    let (mut found, mut read) = (vec![Vec::new(); wanted.len()], 0);
+    for (start, end) in maps.lines().filter_map(writable) {
+        read += search_range(&memory, (start, end), wanted, &mut found);
+    }
+    (read > 0).then_some(found).about("nothing of the process' memory could be read")
+}
+
+/// A line of `maps`: "7f00-7f10 rw-p ...".
+fn writable(line: &str) -> Option<(u64, u64)> {
+    let mut words = line.split_whitespace();
+    let (range, rights) = (words.next()?, words.next()?);
+    let (start, end) = range.split_once('-')?;
+    let range = (u64::from_str_radix(start, 16).ok()?, u64::from_str_radix(end, 16).ok()?);
+    rights.starts_with("rw").then_some(range)
+}
+
+/// Answers how many bytes could be read.
+fn search_range(memory: &File, (start, end): (u64, u64), wanted: &[[u8; 32]], found: &mut [Vec<u64>]) -> usize {
+    // What stands across two pieces is found in the second, which begins with the end of the first.
+    let (mut at, mut read, mut piece) = (start, 0, vec![0; PIECE_BYTES]);
+    while at < end {
+        let length = PIECE_BYTES.min((end - at) as usize);
+        read += fill(memory, at, &mut piece[..length]);
+        look(&piece[..length], at, wanted, found);
+        at += if length == PIECE_BYTES { (PIECE_BYTES - 31) as u64 } else { length as u64 };
+    }
+    read
+}
+
+/// Reads a piece, page by page where some of them cannot be read: zeroes stand for those. Answers how much was read.
+fn fill(memory: &File, at: u64, piece: &mut [u8]) -> usize {
+    if memory.read_exact_at(piece, at).is_ok() {
+        return piece.len();
+    }
+    let mut read = 0;
+    for (number, page) in piece.chunks_mut(PAGE_BYTES).enumerate() {
+        match memory.read_exact_at(page, at + (number * PAGE_BYTES) as u64) {
+            Ok(()) => read += page.len(),
+            Err(_) => page.fill(0),
+        }
+    }
+    read
+}
+
+fn look(piece: &[u8], base: u64, wanted: &[[u8; 32]], found: &mut [Vec<u64>]) {
+    for (one, places) in wanted.iter().zip(found) {
+        places.extend(memmem::find_iter(piece, one).map(|at| base + at as u64));
+    }
+}
+
+/// Resident memory of a process, in bytes (proc(5), `VmRSS` of `status`).
+pub fn resident_bytes(pid: u32) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).about("memory")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).about("memory")?;
+    let kib: u64 = line.trim().strip_suffix(" kB").about("memory")?.parse().about("memory")?;
+    Ok(kib << 10)
+}

@@ -1,0 +1,92 @@
+"""Which connections a node accepts, and what it keeps across restarts and releases."""
+
+import shutil
+import ssl
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import requests
+from conftest import TOP, Node, run
+from google.api_core.exceptions import MethodNotImplemented
+from kmip.core.enums import Operation
+from test_google import client_of
+from ttlv import exchange, message
+
+LOCATE = message((Operation.LOCATE, {}))
+CONFIG = """
+node = {{ id = 1, data_dir = "data", cluster = "dev.claviger", region = "dev" }}
+listen = {{ clients = "127.0.0.1:{0.grpc}", peers = "127.0.0.1:0", metrics = "127.0.0.1:0" }}
+tls.clients = {{ ca = "tls/callers-ca.pem", cert = "tls/server.pem", key = "tls/server.key" }}
+tls.peers = {{ ca = "tls/peers-ca.pem", cert = "tls/peer.pem", key = "tls/peer.key" }}
+peers = {{ 1 = "127.0.0.1:1" }}
+founders = {{ administrators = ["spiffe://dev.claviger/claviger/operator/me"] }}
+unseal = {{ kind = "static", file = "slot.key" }}
+kmip = {{ listen = "127.0.0.1:{0.kmip}", tls12 = true }}
+"""
+
+
+def test_a_client_needs_a_certificate_and_tls_1_3(node: Node):
+    for port in (node.kmip, node.transit):
+        with pytest.raises(ssl.SSLError, match="CERTIFICATE_REQUIRED"):
+            node.connect(port, who=None).recv(1)
+        with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
+            node.connect(port, newest=ssl.TLSVersion.TLSv1_2)
+    node.admin("operator", "status")
+    assert (node.folder / "node.log").read_text().count("tls12 = true") == 1
+
+
+def test_an_appliance_with_its_own_rsa_key_and_tls_1_2(tmp_path: Path):
+    node, uri = Node(tmp_path), "spiffe://dev.claviger/claviger/service/vcenter"
+    with node.started():
+        node.admin("role", "grant", uri, "--objects", "vms=create,export")
+    run("claviger", "cert", "create-ca", "--out", "ca", "--algorithm", "p256", cwd=node.tls)
+    run(*"openssl req -new -newkey rsa:2048 -sha384 -nodes -keyout vc.key -out vc.csr -subj /CN=vc".split(),
+        "-addext", "basicConstraints=CA:TRUE", "-addext", "subjectAltName=DNS:node1", cwd=node.tls)
+    run("claviger", "cert", "sign", "--ca", "ca", "--csr", "vc.csr", "--out", "vc", "--uri", uri, cwd=node.tls)
+    shown = run("openssl", "x509", "-text", "-in", shutil.copy(node.tls / "vc.crt", node.tls / "vc.pem"))
+    assert "CA:TRUE" not in shown and "DNS:node1" not in shown
+    with open(node.ca, "a") as authorities:
+        authorities.write((node.tls / "ca/ca.crt").read_text())
+    (tmp_path / "node/node.toml").write_text(CONFIG.format(node))
+    with node.started("run", "--config", "node/node.toml"):
+        assert exchange(node.connect(node.kmip, "vc", ssl.TLSVersion.TLSv1_2), LOCATE).result_status == 0
+        # The other protocols are not configured.
+        with pytest.raises(ConnectionRefusedError):
+            node.connect(node.transit)
+        with pytest.raises(MethodNotImplemented):
+            client_of(node).get_key_ring(name="projects/a/locations/global/keyRings/b")
+
+
+def test_a_sealed_node_sends_clients_elsewhere(tmp_path: Path):
+    node = Node(tmp_path)
+    health = lambda: requests.get(f"{node.url}/v1/sys/health", cert=(node.cert, node.key), verify=node.ca).status_code
+    with node.started(), node.connect(node.kmip) as earlier:
+        assert health() == 200
+        node.admin("operator", "seal", "--all")
+        assert health() == 503
+        with pytest.raises((ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionResetError)):
+            node.connect(node.kmip)
+        earlier.sendall(LOCATE)
+        assert earlier.recv(1) == b""
+
+
+def test_what_was_stored_at_feature_level_5_opens(tmp_path: Path):
+    shutil.unpack_archive(TOP / "tests/compat/format-2/objects.tar.gz", tmp_path)
+    node, kept = Node(tmp_path), lambda name: (tmp_path / name).read_bytes()
+    with node.started():
+        again = exchange(node.connect(node.kmip), kept("kmip.request"))
+        assert repr(again[3:]) == kept("kmip.response").decode() and again.reasons == []
+        # No name is cached yet, also not that of the destroyed object.
+        assert "tenants/default/objects/" in node.audit("--operation", "DestroyObject")
+        url = f"{node.url}/v1/default/decrypt/kept"
+        opened = requests.post(url, kept("transit.json"), cert=(node.cert, node.key), verify=node.ca)
+        assert opened.json()["data"]["plaintext"] == "dGV4dA=="
+        name = "projects/default/locations/global/keyRings/default/cryptoKeys/kept"
+        request = dict(name=name, ciphertext=kept("google.bin"), additional_authenticated_data=b"row")
+        assert client_of(node).decrypt(request).plaintext == b"text"
+        node.admin("operator", "snapshot", "save", "--out", tmp_path / "snapshot")
+    reader = sys.executable, "-B", TOP / "docs/vectors/read.py", "snapshot", "--key-file", "node/slot.key", "--object"
+    name = f"tenants/default/objects/{again.all('unique_identifier')[0]}"
+    assert subprocess.check_output([*reader, name], cwd=tmp_path) == bytes(range(32))

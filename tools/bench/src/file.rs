@@ -1,0 +1,56 @@
+//! `claviger encrypt` of a large file, in turns with `cp`. Both sync their output, and read their input from the page cache.
+
+use super::Plan;
+use super::bulk::{CHUNK_BYTES, alone};
+use super::calls::KEY;
+use super::table::Results;
+use claviger_harness::cluster::Cluster;
+use claviger_harness::error::{About, Result};
+use claviger_harness::pki::path;
+use std::fs::{self, File};
+use std::io::Write;
+use std::process::Command;
+use std::time::Instant;
+
+const FILE_BYTES: usize = 4 << 30;
+
+pub fn against_cp(plan: &Plan, cluster: &Cluster, results: &mut Results) -> Result<()> {
+    let [from, to] = ["large", "copy"].map(|name| cluster.folder.join(name));
+    let mut file = File::create(&from)?;
+    (0..FILE_BYTES / CHUNK_BYTES).try_for_each(|_| file.write_all(&[7; CHUNK_BYTES]))?;
+    file.sync_all()?;
+    let speed = |write: &dyn Fn() -> Result<()>| -> Result<f64> {
+        let began = Instant::now();
+        write()?;
+        File::open(&to)?.sync_all()?;
+        let speed = FILE_BYTES as f64 / began.elapsed().as_secs_f64() / 1e9;
+        fs::remove_file(&to)?;
+        Ok(speed)
+    };
+    let (mut copied, mut encrypted) = (Vec::new(), Vec::new());
+    for _ in 0..plan.rounds {
+        copied.push(speed(&|| {
+            Command::new("cp")
+                .arg("--reflink=never")
+                .args([&from, &to])
+                .status()?
+                .success()
+                .then_some(())
+                .about("cp failed")
+        })?);
+        encrypted.push(speed(&|| {
+            cluster.tool(&cluster.service).must(&["encrypt", "--key", KEY, path(&from), "-o", path(&to)]).map(drop)
+        })?);
+    }
+    fs::remove_file(&from)?;
+    let [copied, encrypted] = [copied, encrypted].map(|mut speeds| {
+        speeds.sort_by(f64::total_cmp);
+        speeds[speeds.len() / 2]
+    });
+    let cipher = alone(plan.calls_last)?.rate * CHUNK_BYTES as f64 / 1e9;
+    for (name, speed) in [("cp", copied), ("claviger encrypt", encrypted), ("the cipher alone", cipher)] {
+        results.figure(format!("4 GiB: {name}"), speed, "GB/s");
+    }
+    results.ratio("file_vs_cp_or_cipher", Some(encrypted), Some(copied.min(cipher)), 0.5, 0.4);
+    Ok(())
+}

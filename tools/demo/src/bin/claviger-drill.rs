@@ -1,0 +1,33 @@
+//! `make drill-custody` and `make drill-region`: ends with status 0 only when every step held.
+
+use clap::{Parser, ValueEnum};
+use claviger_demo::drill;
+use std::process::ExitCode;
+
+/// Goes through what people do once before it counts, with real nodes on this machine.
+#[derive(Parser)]
+struct Cli {
+    /// Which drill.
+    #[arg(value_enum, default_value = "custody")]
+    drill: Drill,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Drill {
+    /// Everything that custodians do.
+    Custody,
+    /// A second region takes over, and a backup is restored.
+    Region,
+}
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let told = match Cli::parse().drill {
+        Drill::Custody => drill::run().await,
+        Drill::Region => drill::run_region().await,
+    };
+    match told {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(_) => ExitCode::FAILURE,
+    }
+}
