@@ -92,7 +92,7 @@ fn key_wrap_with_padding() {
         |(), group, test| (group.key_size == 256).then(|| gives(key_wrap::unwrap_kwp(&test.key, &test.ct), &test.pt)));
 }
 
-/// Wycheproof has no vectors for it; `tests/vectors.rs` holds `kem` to those of the draft.
+/// Wycheproof has no vectors for it; `tests/vectors/` compares `kem` with those of the draft.
 #[test]
 fn x_wing_agrees_with_the_keys_of_ceremonies() {
     let (key, public) = (

@@ -1,6 +1,4 @@
-//! A fake node: real TCP, TLS and gRPC, with the answers that a test wants.
-
-#![allow(dead_code, reason = "each test file uses its own part")]
+//! claviger-fake-node: real TCP, TLS and gRPC, with the answers that a test wants. For tests of the client and the command line.
 
 use claviger_client::{Client, Config, Files};
 use claviger_proto::v1::{self, cluster_server, crypto_server, keys_server, seal_server};

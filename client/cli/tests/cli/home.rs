@@ -1,9 +1,7 @@
 //! A caller's home folder, for tests that run the command line as a program.
 
-#![allow(dead_code, reason = "not every test file uses all of it")]
-
-use crate::fake::{Node, Pki, Script};
 use claviger_client::v1::SealState;
+use claviger_fake_node::{Node, Pki, Script};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use std::io::Read;
 use std::path::PathBuf;

@@ -24,7 +24,7 @@ use claviger_core::secret::{Secret32, SecretBytes};
 use serde_json::Value;
 
 fn vectors(section: &str) -> Value {
-    let all: Value = serde_json::from_str(include_str!("../../../docs/vectors/v1.json")).unwrap();
+    let all: Value = serde_json::from_str(include_str!("../../../../docs/vectors/v1.json")).unwrap();
     let found = all[section].clone();
     assert!(!found.is_null(), "no section {section}");
     found
@@ -423,7 +423,7 @@ fn states_hash_alike() {
 /// Nothing else tells an independent reader what a number means.
 #[test]
 fn the_page_has_every_table_call_and_reason() {
-    let page = include_str!("../../../docs/formats.md");
+    let page = include_str!("../../../../docs/formats.md");
     let (before, numbers) = page.split_once("\n## 18. ").expect("docs/formats.md has section 18");
     let numbers = numbers.split_whitespace().collect::<Vec<_>>().join(" ");
     let calls = Operation::ALL.iter().map(|one| format!(" {} {}", *one as u16, one.word()));

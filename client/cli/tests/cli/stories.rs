@@ -1,13 +1,8 @@
 //! Runs the command line as a program: checks its output, its files and its exit codes.
 
-#[path = "../../tests/fake/mod.rs"]
-mod fake;
-#[path = "shared/home.rs"]
-mod home;
-
+use crate::home::{Home, code, err, out};
 use claviger_client::v1::SealState;
-use fake::{Node, Pki, Script, always};
-use home::{Home, code, err, out};
+use claviger_fake_node::{Node, Pki, Script, always};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -46,7 +41,7 @@ fn every_released_exit_status_means_what_it_did() {
     let home = Home::new();
     let says = |number, state, said: fn() -> Status| home.node(number, state, always(move || Err(said())));
     let open = home.node(1, SealState::Open, always(|| Ok(1)));
-    let alone = home.node(1, SealState::Open, always(|| Ok(fake::WITHOUT_MAJORITY)));
+    let alone = home.node(1, SealState::Open, always(|| Ok(claviger_fake_node::WITHOUT_MAJORITY)));
     let sealed = says(2, SealState::Sealed, || unavailable("sealed"));
     let bare = says(3, SealState::Uninitialized, || unavailable("not_founded"));
     let lost = says(4, SealState::Open, || unavailable("no_quorum"));

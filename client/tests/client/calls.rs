@@ -1,9 +1,7 @@
 //! Tests a client with nodes that answer, refuse, hang, break, or claim a wrong identity.
 
-mod fake;
-
 use claviger_client::{Client, Config, Error, Files, Why};
-use fake::{NAME, Node, Pki, WITHOUT_MAJORITY, always, client, node};
+use claviger_fake_node::{NAME, Node, Pki, WITHOUT_MAJORITY, always, client, node};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -93,7 +91,7 @@ fn never_reached(newest: u64) -> Status {
 #[tokio::test]
 async fn a_call_moves_on_from_a_node_that_is_older_than_what_the_client_saw() {
     let pki = Pki::new();
-    let behind = |call: &fake::Heard, _: usize| match call.min_revision {
+    let behind = |call: &claviger_fake_node::Heard, _: usize| match call.min_revision {
         0..=7 => Ok(7),
         _ => Err(never_reached(7)),
     };
@@ -143,7 +141,7 @@ async fn a_revision_that_another_program_has_seen_is_asked_for() {
 #[tokio::test]
 async fn a_change_keeps_its_request_id_over_repetitions() {
     let pki = Pki::new();
-    let script: fake::Script =
+    let script: claviger_fake_node::Script =
         Arc::new(|_, nth| if nth < 3 { Err(Status::unavailable("no quorum yet")) } else { Ok(9) });
     let node = node(&pki, 1, script);
     let client = client(&pki, &[node.address.to_string()], 5_000);
@@ -228,7 +226,7 @@ async fn many_calls_at_once_wait_for_one_that_dials_and_not_for_one_another() {
 #[tokio::test]
 async fn a_node_that_falls_silent_on_a_live_connection_is_left_for_one_that_answers() {
     let pki = Pki::new();
-    let silent = node(&pki, 1, Arc::new(|_, nth| Ok(if nth == 0 { 1 } else { fake::HANGS })));
+    let silent = node(&pki, 1, Arc::new(|_, nth| Ok(if nth == 0 { 1 } else { claviger_fake_node::HANGS })));
     let open = node(&pki, 2, always(|| Ok(2)));
     let client = client(&pki, &[silent.address.to_string(), open.address.to_string()], 6_000);
     // The node that has answered is asked first from then on.
@@ -242,7 +240,7 @@ async fn a_node_that_falls_silent_on_a_live_connection_is_left_for_one_that_answ
 #[tokio::test]
 async fn a_short_deadline_leaves_time_for_another_node() {
     let pki = Pki::new();
-    let silent = node(&pki, 1, always(|| Ok(fake::HANGS)));
+    let silent = node(&pki, 1, always(|| Ok(claviger_fake_node::HANGS)));
     let open = node(&pki, 2, always(|| Ok(2)));
     // The first node is chosen at random.
     for _ in 0..8 {

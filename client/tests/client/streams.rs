@@ -1,9 +1,7 @@
 //! Streams of any size through a fake node.
 
-mod fake;
-
 use claviger_client::{Client, Error, StreamDone, StreamError};
-use fake::{NAME, Node, Pki, Script, always, client, node};
+use claviger_fake_node::{NAME, Node, Pki, Script, always, client, node};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;

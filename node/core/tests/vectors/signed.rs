@@ -1,5 +1,5 @@
 //! What is signed, and what is sealed on its way, against the committed vectors: genesis, header link, batch, transit.
-//! See `vectors.rs` for the rest.
+//! See `sealed.rs` for the rest.
 
 use claviger_core::address::Announcement;
 use claviger_core::approval::{Approval, PendingApproval};
@@ -31,7 +31,7 @@ use claviger_core::watermark::{Ballot, DurableWatermark, Position};
 use serde_json::Value;
 
 fn vectors(section: &str) -> Value {
-    let all: Value = serde_json::from_str(include_str!("../../../docs/vectors/v1.json")).unwrap();
+    let all: Value = serde_json::from_str(include_str!("../../../../docs/vectors/v1.json")).unwrap();
     let found = all[section].clone();
     assert!(!found.is_null(), "no section {section}");
     found

@@ -1,9 +1,9 @@
 //! Many messages: in a batch, on a stream that the caller has opened, and in calls that share a stream by themselves.
 
-mod fake;
-
 use claviger_client::{Client, Each, Error, Pipeline, PipelineDone, Why, v1};
-use fake::{ANSWERED_ALONE, BREAKS_OFF, NAME, NEVER_READ, NO_ANSWER, Node, Pki, Script, always, client, node};
+use claviger_fake_node::{
+    ANSWERED_ALONE, BREAKS_OFF, NAME, NEVER_READ, NO_ANSWER, Node, Pki, Script, always, client, node,
+};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::Status;

@@ -1,14 +1,9 @@
 //! `encrypt`, `decrypt`, `reencrypt` and `inspect` with wrong files, with one file as input and output, and with Base64
 //! text: the messages are right, and no data is lost.
 
-#[path = "../../tests/fake/mod.rs"]
-mod fake;
-#[path = "shared/home.rs"]
-mod home;
-
+use crate::home::{Home, code, err, out};
 use claviger_client::v1::SealState;
-use fake::always;
-use home::{Home, code, err, out};
+use claviger_fake_node::always;
 use std::fs::{self, File, OpenOptions};
 use std::process::Stdio;
 

@@ -1,0 +1,8 @@
+//! Runs the command line as a program, against fake nodes and files.
+
+mod ciphertexts;
+mod home;
+mod offline;
+mod openpgp;
+mod stories;
+mod unusual;

@@ -1,0 +1,5 @@
+//! Tests the client library against fake nodes.
+
+mod calls;
+mod many;
+mod streams;

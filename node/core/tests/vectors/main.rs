@@ -1,0 +1,4 @@
+//! Compares every format with the vectors in `docs/vectors/`.
+
+mod sealed;
+mod signed;
