@@ -159,3 +159,19 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod released {
+    use super::Cli;
+    use clap::CommandFactory;
+
+    #[test]
+    fn every_released_verb_and_option_is_there() {
+        claviger_compat::command_line::keeps_verbs_and_options(Cli::command());
+    }
+
+    #[test]
+    fn no_released_verb_asks_for_more_than_it_did() {
+        claviger_compat::command_line::requires_nothing_new(Cli::command());
+    }
+}

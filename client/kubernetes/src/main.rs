@@ -85,3 +85,19 @@ fn log(line: impl std::fmt::Display) {
     // If standard error is closed, the line is lost.
     let _ = std::io::stderr().write_all(format!("claviger-kms-plugin: {line}\n").as_bytes());
 }
+
+#[cfg(test)]
+mod released {
+    use super::Cli;
+    use clap::CommandFactory;
+
+    #[test]
+    fn every_released_verb_and_option_is_there() {
+        claviger_compat::command_line::keeps_verbs_and_options(Cli::command());
+    }
+
+    #[test]
+    fn no_released_verb_asks_for_more_than_it_did() {
+        claviger_compat::command_line::requires_nothing_new(Cli::command());
+    }
+}

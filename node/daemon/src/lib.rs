@@ -1,9 +1,10 @@
 //! clavigerd: the node as a process. It gives the node a real clock, randomness, disk and network, and adds
-//! configuration, TLS and hardening. The node itself is `claviger-server`; `wiring` connects the two. The command line
-//! is in `main.rs`. The rest is a library, so that a test can run the same process on a faulty disk.
+//! configuration, TLS and hardening. The node itself is `claviger-server`; `wiring` connects the two. Nearly all of it
+//! is a library, so that a test can run the same process on a faulty disk.
 //!
 //! Must not contain decisions of the node: the simulator runs the node without this crate.
 
+pub mod args;
 mod body_limit;
 mod clock;
 mod config;

@@ -271,7 +271,7 @@ fn the_example_names_every_setting_and_is_valid() {
     }
 }
 
-/// Every setting of the first release, each with another value than its default.
+/// Every released setting, each with another value than its default.
 const RELEASED: &str = include_str!("../../../../tests/compat/clavigerd.toml");
 
 /// Section, key and value of every setting in a file.

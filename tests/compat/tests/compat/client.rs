@@ -1,4 +1,4 @@
-//! Programs that were written for the first release must still compile. This file uses every name that the release
+//! Programs that were written for a release must still compile. This file uses every name that 0.1.0 and 0.2.0
 //! exported, as programs do. Nothing here is run: the compiler is the test.
 
 #![allow(dead_code, reason = "it is compiled, not run")]
@@ -8,7 +8,7 @@ use claviger_client::{
     AuditTail, BATCH_BYTES_MAX, BATCH_ITEMS_MAX, CIPHERTEXT_EXTRA_BYTES, Client, Config, ConfigError, ConnectFailed,
     Each, Endpoint, Endpoints, Error, Files, NodeIdentity, PLAINTEXT_BYTES_MAX, Pipeline, PipelineAnswer,
     PipelineAnswers, PipelineAsks, PipelineDone, Refusal, STREAM_HEADER_BYTES, SnapshotPieces, StreamDone, StreamError,
-    Tried, Why, v1,
+    Tried, Unconfirmed, Why, jws_signature, v1,
 };
 use std::io;
 use std::path::PathBuf;
@@ -192,4 +192,80 @@ const REFUSALS: [Refusal; 3] = [Refusal::NotOneUri, Refusal::NotANode, Refusal::
 fn no_connection(node: NodeIdentity) -> [ConnectFailed; 3] {
     let NodeIdentity { domain, node } = node;
     [ConnectFailed::Unreachable(domain), ConnectFailed::Handshake(node.to_string()), ConnectFailed::Late]
+}
+
+// Since 0.2.0.
+
+fn configure_regions_and_security_keys(client: Client, endpoints: Endpoints) -> Result<Client, ConfigError> {
+    let near: Vec<Endpoint> = endpoints.near().to_vec();
+    let _: Endpoints = endpoints.with_far(near)?;
+    Ok(client.with_security_key(|call: &Unconfirmed| -> Result<Vec<u8>, String> {
+        let Unconfirmed { rpc, request, statement, .. } = call.clone();
+        let (_, request, _): (String, Vec<u8>, String) = (rpc, request, statement);
+        Ok(request)
+    }))
+}
+
+async fn sign_and_make_data_keys(client: &Client, context: &[(String, String)]) -> Result<(), Error> {
+    let _: v1::GenerateDataKeyResponse = client.generate_data_key("k", context).await?;
+    let _: v1::GenerateDataKeyResponse = client.generate_data_key_with(v1::GenerateDataKeyRequest::default()).await?;
+    let _: v1::GenerateRandomBytesResponse = client.generate_random_bytes(32_u32).await?;
+    let _: v1::SignResponse = client.sign("k", b"x".to_vec()).await?;
+    let _: v1::SignResponse = client.sign_with(v1::SignRequest::default()).await?;
+    let _: v1::VerifyResponse = client.verify("k", 1_u32, b"x".to_vec(), Bytes::new()).await?;
+    let _: v1::VerifyResponse = client.verify_with(v1::VerifyRequest::default()).await?;
+    let _: v1::DecapsulateResponse = client.decapsulate("k", 1_u32, Bytes::new()).await?;
+    let _: v1::GetPublicKeyResponse = client.get_public_key("k", 1_u32).await?;
+    let _: Option<Vec<u8>> = jws_signature(v1::Algorithm::Unspecified, &[]);
+    Ok(())
+}
+
+async fn manage_versions_and_tenants(client: &Client) -> Result<(), Error> {
+    let _: v1::EnableKeyVersionResponse = client.enable_key_version("k", 1_u32).await?;
+    let _: v1::DisableKeyVersionResponse = client.disable_key_version("k", 1_u32).await?;
+    let _: v1::DestroyKeyVersionResponse = client.destroy_key_version(v1::DestroyKeyVersionRequest::default()).await?;
+    let _: v1::RestoreKeyVersionResponse = client.restore_key_version(v1::RestoreKeyVersionRequest::default()).await?;
+    let _: v1::ImportKeyResponse = client.import_key(v1::ImportKeyRequest::default()).await?;
+    let _: v1::ExportKeyVersionResponse = client.export_key_version("k", 1_u32, "PEM").await?;
+    let _: v1::ListTenantsResponse = client.list_tenants(Bytes::new()).await?;
+    let _: v1::GetTenantResponse = client.get_tenant("t").await?;
+    let _: v1::UpdateTenantResponse = client.update_tenant(v1::UpdateTenantRequest::default()).await?;
+    Ok(())
+}
+
+async fn use_objects(client: &Client) -> Result<(), Error> {
+    let _: v1::CreateObjectResponse = client.create_object(v1::CreateObjectRequest::default()).await?;
+    let _: v1::RegisterObjectResponse = client.register_object(v1::RegisterObjectRequest::default()).await?;
+    let _: v1::UpdateObjectResponse = client.update_object(v1::UpdateObjectRequest::default()).await?;
+    let _: v1::ActivateObjectResponse = client.activate_object(v1::ActivateObjectRequest::default()).await?;
+    let _: v1::RevokeObjectResponse = client.revoke_object(v1::RevokeObjectRequest::default()).await?;
+    let _: v1::DestroyObjectResponse = client.destroy_object(v1::DestroyObjectRequest::default()).await?;
+    let _: v1::GetObjectResponse = client.get_object(v1::GetObjectRequest::default()).await?;
+    let _: v1::ListObjectsResponse = client.list_objects(v1::ListObjectsRequest::default()).await?;
+    let _: v1::ExportObjectResponse = client.export_object(v1::ExportObjectRequest::default()).await?;
+    let _: v1::EncryptRawResponse = client.encrypt_raw(v1::EncryptRawRequest::default()).await?;
+    let _: v1::DecryptRawResponse = client.decrypt_raw(v1::DecryptRawRequest::default()).await?;
+    let _: v1::MacRawResponse = client.mac_raw(v1::MacRawRequest::default()).await?;
+    Ok(())
+}
+
+async fn manage_access(client: &Client) -> Result<(), Error> {
+    let _: v1::SetRoleResponse = client.set_role_if_unchanged(v1::Role::default(), 7_u64).await?;
+    let _: v1::DeleteRoleResponse = client.delete_role_if_unchanged("spiffe://x", 7_u64).await?;
+    let _: v1::ListSecurityKeysResponse = client.security_keys().await?;
+    let _: v1::AddSecurityKeyResponse = client.add_security_key("spiffe://x", "key").await?;
+    let _: v1::RemoveSecurityKeyResponse = client.remove_security_key("spiffe://x", "SHA256:x").await?;
+    let _: v1::ReplaceSecurityKeysResponse = client.replace_security_keys("spiffe://x", "key").await?;
+    let _: v1::SetSecurityKeyPolicyResponse = client.set_security_key_policy(true).await?;
+    let _: (Vec<v1::AuditPage>, Option<v1::AuditSearched>) = client.search_audit(v1::AuditSearch::default()).await?;
+    Ok(())
+}
+
+async fn switch_regions_and_recover(client: &Client) -> Result<(), Error> {
+    let _: v1::SetMemberRoleResponse = client.move_votes(&[4_u64], &[1_u64]).await?;
+    let _: v1::BeginRecoveryResponse = client.begin_recovery_without(vec![2_u64]).await?;
+    let _: v1::BeginRecoveryResponse = client.begin_recovery_with(vec![5_u64]).await?;
+    let _: v1::BeginRecoveryResponse = client.begin_restore_rehearsal().await?;
+    let _: v1::ConsentToResharingResponse = client.finish_resharing_without(vec![0; 16], vec![String::new()]).await?;
+    Ok(())
 }

@@ -1,5 +1,7 @@
 //! Programs that were written for a release still work, and data that a release stored still opens.
 
+mod archives;
 mod client;
 mod proto;
+mod requests;
 mod stored;

@@ -38,13 +38,18 @@ fn values(path: &str, values: &EnumDescriptorProto, lines: &mut BTreeSet<String>
     lines.extend(values.value.iter().map(|v| format!("value {path}.{} {} {}", values.name(), v.number(), v.name())));
 }
 
-#[test]
-fn every_released_rpc_field_and_value_is_there() {
+/// Today's RPCs, messages, fields and values, as lines of `interface.txt`.
+pub fn interface() -> BTreeSet<String> {
     let (files, mut lines) = (FileDescriptorSet::decode(claviger_proto::DESCRIPTOR_SET).unwrap(), BTreeSet::new());
     for file in files.file.iter().filter(|file| file.package().starts_with("claviger.")) {
         file.service.iter().for_each(|one| service(file.package(), one, &mut lines));
         file.message_type.iter().for_each(|one| message(file.package(), one, &mut lines));
         file.enum_type.iter().for_each(|one| values(file.package(), one, &mut lines));
     }
-    claviger_compat::keeps_what_is_released(&["rpc", "message", "field", "value"], &lines);
+    lines
+}
+
+#[test]
+fn every_released_rpc_field_and_value_is_there() {
+    claviger_compat::keeps_what_is_released(&["rpc", "message", "field", "value"], &interface());
 }

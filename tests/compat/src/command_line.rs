@@ -1,8 +1,8 @@
 //! Released scripts keep working: no released verb or option is removed or changed, and no released verb needs more
 //! arguments than before.
 
-use super::Cli;
-use clap::{Arg, Command, CommandFactory};
+use crate::{RELEASED, keeps_what_is_released};
+use clap::{Arg, ArgAction, Command};
 use std::collections::BTreeSet;
 
 /// The ways to type an argument, and whether a value follows.
@@ -20,7 +20,8 @@ fn spellings(arg: &Arg) -> Vec<String> {
 fn arguments(command: &Command, path: &str, lines: &mut BTreeSet<String>) {
     // Global options are listed once, at the top.
     let own = command.get_arguments().filter(|arg| !arg.is_global_set() || !path.contains(' '));
-    for arg in own.filter(|arg| !matches!(arg.get_id().as_str(), "help" | "version")) {
+    // By action, not by name: some verbs have a `--version` of their own, for the version of a key.
+    for arg in own.filter(|arg| !matches!(arg.get_action(), ArgAction::Help | ArgAction::Version)) {
         for spelling in spellings(arg) {
             lines.insert(format!("option {path} {spelling}"));
             // The values of a switch are `true` and `false`, which users never type.
@@ -43,28 +44,28 @@ fn verbs(command: &Command, above: &str, lines: &mut BTreeSet<String>) {
     }
 }
 
-fn today() -> BTreeSet<String> {
-    let (mut lines, mut command) = (BTreeSet::new(), Cli::command());
+fn interface(mut command: Command) -> BTreeSet<String> {
+    let mut lines = BTreeSet::new();
     // Numbers the positional arguments.
     command.build();
     verbs(&command, "", &mut lines);
     lines
 }
 
-#[test]
-fn every_released_verb_and_option_is_there() {
-    claviger_compat::keeps_what_is_released(&["verb", "option", "choice", "variable"], &today());
+/// Panics if a released verb, option, choice or variable of this program is gone.
+pub fn keeps_verbs_and_options(command: Command) {
+    let prefixes = ["verb", "option", "choice", "variable"].map(|kind| format!("{kind} {}", command.get_name()));
+    keeps_what_is_released(&prefixes.each_ref().map(String::as_str), &interface(command));
 }
 
-#[test]
-fn no_released_verb_asks_for_more_than_it_did() {
-    let released: BTreeSet<&str> = claviger_compat::RELEASED.lines().collect();
+/// Panics if a released verb of this program requires an argument that it did not require.
+pub fn requires_nothing_new(command: Command) {
+    let released: BTreeSet<&str> = RELEASED.lines().collect();
     let was_there = |required: &str| {
         let verb = required.rsplit_once(' ').map(|(verb, _)| verb.replacen("required", "verb", 1));
         verb.is_some_and(|verb| released.contains(&*verb))
     };
-    let today = today();
-    let more = today.iter().filter(|line| line.starts_with("required ") && !released.contains(line.as_str()));
-    let more: Vec<_> = more.filter(|line| was_there(line)).collect();
+    let mut more = interface(command);
+    more.retain(|line| line.starts_with("required ") && !released.contains(line.as_str()) && was_there(line));
     assert!(more.is_empty(), "{more:#?}");
 }
