@@ -47,10 +47,13 @@ setup-build setup-demo:
 build: setup ## Build everything that tests and the demo use
 	$(CARGO) build --workspace --all-targets $(PROFILE)
 
+# Programs with changes that are not committed say so. Empty: version/build.rs asks git.
+RELEASE_COMMIT = $(or $(CLAVIGER_COMMIT),$(shell git ls-files --error-unmatch Makefile >/dev/null 2>&1 && ! git diff --quiet HEAD && echo $$(git rev-parse HEAD | cut -c -12)-dirty))
+
 # Without --workspace, so that no library has features that only tests want.
 .PHONY: release
 release: setup-build ## The programs for real hosts: clavigerd, claviger, claviger-backup and claviger-kms-plugin in target/release
-	cargo build --locked --release -p clavigerd -p claviger-cli -p claviger-backup -p claviger-kms-plugin
+	CLAVIGER_COMMIT=$(RELEASE_COMMIT) cargo build --locked --release -p clavigerd -p claviger-cli -p claviger-backup -p claviger-kms-plugin
 
 .PHONY: package
 package: $(if $(FROM),,release) ## The same as a Debian package and a tar file, in target/package (FROM=folder: with programs that are already built)

@@ -1,6 +1,6 @@
 # syntax=docker/dockerfile:1
 # A node, its command line and the backup program, from the top of the repository:
-#   docker build -f deploy/docker/Dockerfile -t claviger .
+#   docker build -f deploy/docker/Dockerfile --build-arg CLAVIGER_COMMIT="$(git rev-parse --short=12 HEAD)" -t claviger .
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
@@ -8,6 +8,8 @@ WORKDIR /src
 COPY .ci/setup .ci/setup
 RUN .ci/setup build && rm -rf /var/lib/apt/lists/*
 COPY . .
+# For `--version`: .git is not copied.
+ARG CLAVIGER_COMMIT
 # One step, since what is in the caches is not in the image.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo build --locked --release -p clavigerd -p claviger-cli -p claviger-backup -p claviger-kms-plugin \

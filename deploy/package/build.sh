@@ -16,7 +16,16 @@ mkdir -p "$2"
 out=$(realpath "$2")
 cd "$(dirname "$0")/../.."
 
-version=$(sed -n '/^\[workspace.package\]/,/^$/ s/^version = "\(.*\)"/\1/p' Cargo.toml)
+# From the programs, which may have been built from another commit than the one that is checked out.
+built=$("$programs/clavigerd" --version)
+for program in claviger claviger-backup claviger-kms-plugin; do
+  if [ "$("$programs/$program" --version)" != "$program ${built#* }" ]; then
+    echo "package: $program in $programs is of another build than $built; build all four with: make release" >&2
+    exit 1
+  fi
+done
+read -r _ version commit <<< "${built//[()]/}"
+commit=${commit:-unknown}
 debian_version=${version/-/\~}
 maintainer="${DEBFULLNAME:-Claviger} <${DEBEMAIL:-maintainers@claviger.invalid}>"
 # The same commit gives the same files.
@@ -36,14 +45,14 @@ make_tree() {
   for program in clavigerd claviger claviger-backup claviger-kms-plugin; do
     strip --strip-unneeded -o "$tree/bin/$program" "$programs/$program"
   done
-  cp -r --parents LICENSE ./*.md client/README.md client/examples docs deploy proto/proto "$tree"
+  cp -r --parents LICENSE ./*.md {client,sim,tests}/README.md client/examples docs deploy proto/proto "$tree"
   deploy/package/licences.py clavigerd claviger-cli claviger-backup claviger-kms-plugin > "$tree/LICENSES-of-libraries.txt"
 }
 
 make_root() {
   mkdir -p "$root/usr" "$doc"
   cp -r "$tree/bin" "$root/usr"
-  cp -r "$tree"/*.md "$tree"/LICENSES-of-libraries.txt "$tree"/{client,docs,deploy,proto} "$doc"
+  cp -r "$tree"/*.md "$tree"/LICENSES-of-libraries.txt "$tree"/{client,docs,deploy,proto,sim,tests} "$doc"
   ln -s deploy "$doc/examples"
   install -D -m 644 -t "$root/usr/lib/systemd/system" deploy/clavigerd.service deploy/claviger-backup.service
   install -D -m 644 deploy/package/sysusers.conf "$root/usr/lib/sysusers.d/claviger.conf"
@@ -71,7 +80,7 @@ END
   gzip -9n > "$doc/changelog.gz" <<END
 claviger ($debian_version) unstable; urgency=medium
 
-  * CHANGELOG.md lists what this release can do.
+  * Built from commit $commit. CHANGELOG.md says how to upgrade.
 
  -- $maintainer  $(date -R -u -d "@$SOURCE_DATE_EPOCH")
 END
@@ -96,6 +105,8 @@ Description: key management service of three or five nodes
  This package holds the node (clavigerd), the command line (claviger), the
  backup program (claviger-backup) and the plugin for Kubernetes
  (claviger-kms-plugin). It starts none of them.
+ .
+ Built from commit $commit.
 END
 }
 

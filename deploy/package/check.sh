@@ -17,6 +17,7 @@ main() {
 
   in_root --install "$work"/out/*.deb
   [ "$(stat -c %a:%u "$root/etc/claviger/tls")" = "700:$(id_of claviger)" ] || fail "/etc/claviger/tls is not the node's alone"
+  names_its_build
   never_restarts_a_node
   quietly "the tour fails" env -i PATH="$root/usr/bin:$PATH" "$root/usr/share/doc/claviger/docs/tour.sh"
 
@@ -37,6 +38,14 @@ in_root() {
 
 id_of() {
   sed -n "s/^$1:x:\([0-9]*\):.*/\1/p" "$root/etc/passwd"
+}
+
+names_its_build() {
+  local version commit
+  version=$(dpkg-deb --field "$work"/out/*.deb Version)
+  commit=$(dpkg-deb --field "$work"/out/*.deb Description | sed -n 's/^ Built from commit \(.*\)\.$/\1/p')
+  [ "$("$root/usr/bin/clavigerd" --version)" = "clavigerd ${version/\~/-} ($commit)" ] || fail "the package names another build than it holds"
+  dpkg-deb --field "$work"/out/*.deb Depends | grep -q '^libc6 ' || fail "the package does not depend on the C library"
 }
 
 # Runs the scripts of an upgrade as on a host where systemd says that the node runs, and looks at what they ask of it.

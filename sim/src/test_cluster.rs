@@ -466,6 +466,7 @@ impl TestCluster {
             audit_kept: None,
             reflection: false,
             version: "simulated",
+            commit: "",
             process: node.0 as u32,
             request_wait: self.plan.request_wait,
             leader_wait: self.plan.request_wait,

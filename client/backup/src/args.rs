@@ -28,7 +28,8 @@ Examples:
 
 /// Save the state of a Claviger cluster, on a schedule, and read each backup back.
 #[derive(Parser)]
-#[command(name = "claviger-backup", version, after_help = AFTER, max_term_width = 110, arg_required_else_help = true)]
+#[command(name = "claviger-backup", version = claviger_version::VERSION_AND_COMMIT)]
+#[command(after_help = AFTER, max_term_width = 110, arg_required_else_help = true)]
 pub struct Cli {
     /// What to do.
     #[command(subcommand)]

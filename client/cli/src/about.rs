@@ -4,6 +4,7 @@ use crate::args::Cli;
 use crate::output::Report;
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
+use claviger_version::{COMMIT, VERSION};
 use serde_json::json;
 
 pub const VERSION_EXAMPLES: &str = "Examples:\n  claviger version\n  claviger version --output json";
@@ -21,8 +22,7 @@ pub struct Completions {
 }
 
 pub fn version() -> Report {
-    let version = env!("CARGO_PKG_VERSION");
-    Report::new(json!({ "version": version }), format!("claviger {version}"))
+    Report::new(json!({ "version": VERSION, "commit": COMMIT }), format!("claviger {VERSION}"))
 }
 
 /// Prints the script as it is, whatever the output format.

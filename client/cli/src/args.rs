@@ -43,7 +43,8 @@ Examples:
 
 /// The command line of Claviger, a key store that an organisation runs itself.
 #[derive(Parser)]
-#[command(name = "claviger", version, long_about = ABOUT_LONG, after_help = AFTER, max_term_width = 110)]
+#[command(name = "claviger", version = claviger_version::VERSION_AND_COMMIT)]
+#[command(long_about = ABOUT_LONG, after_help = AFTER, max_term_width = 110)]
 #[command(arg_required_else_help = true, propagate_version = true)]
 pub struct Cli {
     /// What every verb takes.

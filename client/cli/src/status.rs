@@ -135,7 +135,7 @@ impl Status {
         }
         text += &table(&["endpoint", "node", "state"], &self.nodes.iter().map(endpoint_row).collect::<Vec<_>>());
         if let Some(cluster) = &self.cluster {
-            // Nodes of the first release do not send their level.
+            // Nodes of 0.1.0 do not send their level.
             let level = cluster.feature_level.max(1);
             text += &format!("\n\nas node {} sees it: {}, feature level {level}\n", cluster.node, leader(cluster));
             text += &with_locations(&NODE_HEAD, cluster.nodes.iter().map(node_row).collect(), &cluster.nodes);
@@ -318,8 +318,13 @@ fn node_row(node: &v1::NodeStatus) -> Vec<String> {
     let address = if node.address.is_empty() { "-".into() } else { node.address.clone() };
     let mut row = vec![node.node.to_string(), address, member_state(node).to_owned(), node.role.clone()];
     row.extend(numbers);
-    row.push(node.version.clone());
+    row.push(version_and_commit(node));
     row
+}
+
+/// As `--version` prints them. Nodes before 0.3.0 report no commit.
+pub fn version_and_commit(node: &v1::NodeStatus) -> String {
+    if node.commit.is_empty() { node.version.clone() } else { format!("{} ({})", node.version, node.commit) }
 }
 
 fn seal_json(s: &v1::GetSealStatusResponse) -> Value {
@@ -328,7 +333,7 @@ fn seal_json(s: &v1::GetSealStatusResponse) -> Value {
         "generation": s.generation, "seal_epoch": s.seal_epoch, "threshold": s.threshold, "shares": s.shares,
         "share_epoch": s.share_epoch,
         "slot_kind": s.slot_kind, "ceremony": s.ceremony.as_ref().map(ceremony_json), "version": s.version, "waits_for": s.waits_for,
-        "hsm": s.hsm, "stays_sealed": s.stays_sealed,
+        "hsm": s.hsm, "stays_sealed": s.stays_sealed, "commit": s.commit,
     })
 }
 
@@ -339,7 +344,7 @@ fn cluster_json(c: &v1::GetClusterStatusResponse) -> Value {
             "state": seal_state(n.state), "role": n.role,
             "term": n.term, "last_log_index": n.last_log_index, "applied_index": n.applied_index, "revision": n.revision,
             "version": n.version, "pid": n.pid, "feature_level": n.feature_level,
-            "location": n.location,
+            "location": n.location, "commit": n.commit,
         })
     };
     json!({

@@ -23,7 +23,8 @@ const CONNECT: Duration = Duration::from_millis(700);
 
 /// The Kubernetes KMS v2 plugin of Claviger. Run it beside each kube-apiserver, of version 1.32 or newer.
 #[derive(Parser)]
-#[command(name = "claviger-kms-plugin", version, max_term_width = 110)]
+#[command(name = "claviger-kms-plugin", version = claviger_version::VERSION_AND_COMMIT)]
+#[command(max_term_width = 110)]
 struct Cli {
     /// The socket that the EncryptionConfiguration names. Only this user can connect to it.
     #[arg(long, value_name = "FILE", default_value = "/run/claviger-kms/kms.sock")]

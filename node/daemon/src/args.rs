@@ -5,7 +5,8 @@ use std::{net::SocketAddr, path::PathBuf};
 
 /// A node of Claviger, a key store that an organisation runs itself.
 #[derive(Parser)]
-#[command(name = "clavigerd", version, max_term_width = 110, arg_required_else_help = true)]
+#[command(name = "clavigerd", version = claviger_version::VERSION_AND_COMMIT)]
+#[command(max_term_width = 110, arg_required_else_help = true)]
 pub struct Cli {
     #[command(subcommand)]
     pub verb: Verb,

@@ -24,7 +24,7 @@ fn main() -> ExitCode {
             short_periods,
             clavigerd::Protocols { kmip, kmip_tls12: false, transit, google },
         ),
-        Verb::Version => say(&format!("clavigerd {}\n", env!("CARGO_PKG_VERSION"))),
+        Verb::Version => say(&format!("clavigerd {}\n", claviger_version::VERSION)),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -26,7 +26,8 @@ impl ProcessMetrics {
     fn register(r: &mut Registry) -> ProcessMetrics {
         let (expiry, reload_failures) = (Family::default(), Counter::default());
         let (reload_successful, disk_free) = (Gauge::default(), Gauge::default());
-        r.register("build", "The version of clavigerd", Info::new([("version", env!("CARGO_PKG_VERSION"))]));
+        let build = [("version", claviger_version::VERSION), ("commit", claviger_version::COMMIT)];
+        r.register("build", "The version and the commit of clavigerd", Info::new(build));
         let help = "Time until a certificate of this node, or of an authority that it trusts, expires; negative \
                     afterwards";
         r.register_with_unit("tls_certificate_expiry", help, Unit::Seconds, Family::clone(&expiry));

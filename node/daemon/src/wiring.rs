@@ -196,7 +196,8 @@ fn node_config(config: &Config, ticket: Option<Ticket>) -> Result<NodeConfig, St
         request_wait: NodeConfig::REQUEST_WAIT,
         // An election takes two or three election timeouts.
         leader_wait: NodeConfig::LEADER_WAIT.max(Duration::from_millis(4 * raft.election_max_ms)),
-        version: env!("CARGO_PKG_VERSION"),
+        version: claviger_version::VERSION,
+        commit: claviger_version::COMMIT,
         feature_level: FeatureLevel::SUPPORTED,
         ticket,
     })

@@ -135,8 +135,18 @@ fn every_released_metric_is_there_with_its_labels() {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md")).unwrap();
     let rows = page.lines().filter(|line| line.starts_with("| `claviger_") || line.starts_with("| `process_"));
     let cells = rows.map(|row| row.split('|').map(|cell| cell.trim().replace(['`', ','], "")).collect::<Vec<_>>());
-    let lines = cells.map(|cells| format!("metric {} {} {}", cells[1], cells[2], cells[3]).trim_end().to_owned());
-    claviger_compat::keeps_what_is_released(&["metric"], &lines.collect());
+    let mut lines = BTreeSet::new();
+    for cells in cells {
+        let labels: Vec<&str> = cells[3].split_whitespace().collect();
+        // An info metric has one series for each process, so a further label splits nothing that a query adds up.
+        let fewest = if cells[2] == "info" { 1 } else { labels.len() };
+        for count in fewest..=labels.len() {
+            lines.insert(
+                format!("metric {} {} {}", cells[1], cells[2], labels[..count].join(" ")).trim_end().to_owned(),
+            );
+        }
+    }
+    claviger_compat::keeps_what_is_released(&["metric"], &lines);
 }
 
 /// Name and type of a metric, as Prometheus stores it, from a line of OpenMetrics.

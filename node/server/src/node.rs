@@ -89,6 +89,8 @@ pub struct NodeConfig {
     pub reflection: bool,
     /// The release, for status answers.
     pub version: &'static str,
+    /// The commit that was built, for status answers.
+    pub commit: &'static str,
     /// The process id, for status answers.
     pub process: u32,
     /// Longest time that one step of a request may wait for the cluster.

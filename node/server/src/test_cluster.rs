@@ -235,6 +235,7 @@ impl TestCluster {
             audit_kept: None,
             reflection: false,
             version: "test",
+            commit: "unknown",
             process: 1,
             request_wait: Duration::from_secs(5),
             leader_wait: NodeConfig::LEADER_WAIT,

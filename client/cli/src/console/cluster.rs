@@ -6,7 +6,7 @@ use crate::display::{aloud, counted, second, to_the_second};
 use crate::failure::Failure;
 use crate::html::facts;
 use crate::members::member_state;
-use crate::status::{Status, endpoint_row};
+use crate::status::{Status, endpoint_row, version_and_commit};
 use claviger_client::{Client, v1};
 use maud::{Markup, html};
 
@@ -111,7 +111,7 @@ fn nodes(status: Result<Status, Failure>) -> Result<Markup, Failure> {
             votes,
             node.location.clone(),
             node.address.clone(),
-            node.version.clone(),
+            version_and_commit(node),
         ])
     };
     let head = ["node", "state", "role", "votes", "location", "address for peers", "release"];

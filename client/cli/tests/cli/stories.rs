@@ -350,7 +350,11 @@ fn a_usage_error_ends_with_1_and_help_with_0() {
     assert_eq!(code(&home.bare(&["key", "create"]).output().unwrap()), 1);
     assert_eq!(code(&home.bare(&["--help"]).output().unwrap()), 0);
     let version = home.bare(&["version", "--output", "json"]).output().unwrap();
-    assert_eq!(out(&version), format!("{{\"version\":\"{}\"}}\n", env!("CARGO_PKG_VERSION")));
+    let printed: serde_json::Value = serde_json::from_slice(&version.stdout).unwrap();
+    assert_eq!(
+        printed,
+        serde_json::json!({ "version": env!("CARGO_PKG_VERSION"), "commit": claviger_version::COMMIT })
+    );
     for shell in ["bash", "zsh", "fish"] {
         let script = home.bare(&["completions", shell]).output().unwrap();
         assert!(code(&script) == 0 && out(&script).contains("claviger"));

@@ -113,6 +113,7 @@ impl Service {
             applied_index: status.applied_index,
             revision: status.revision.sequence,
             version: self.config.version.into(),
+            commit: self.config.commit.into(),
             pid: self.config.process,
             links: status.links,
             last_log_term: end.map_or(0, |end| end.term),

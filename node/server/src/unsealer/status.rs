@@ -36,6 +36,7 @@ pub struct SealStatus {
     /// Why the node does not open on its own.
     pub stays_sealed: String,
     pub version: &'static str,
+    pub commit: &'static str,
 }
 
 impl Unsealer {
@@ -64,6 +65,7 @@ impl Unsealer {
             hsm_up: self.auto_unseal.hsm_up(),
             stays_sealed: if opened.is_some() { String::new() } else { self.auto_unseal.said() },
             version: self.service.config.version,
+            commit: self.service.config.commit,
         })
     }
 }

@@ -29,3 +29,4 @@ mod security_keys;
 mod snapshots;
 mod tour;
 mod unusual;
+mod version;

@@ -78,6 +78,7 @@ fn node_out(node: NodeView) -> v1::NodeStatus {
         applied_index: said.applied_index,
         revision: said.revision,
         version: said.version,
+        commit: said.commit,
         pid: said.pid,
         wanted: node.line.as_ref().map_or(v1::MemberRole::Unspecified, |line| role_out(line.role)).into(),
         seated: node.votes.is_some(),

@@ -43,6 +43,7 @@ pub(in crate::api) fn get_seal_status_done(status: SealStatus) -> v1::GetSealSta
         slot_kind: status.slot_kind.into(),
         ceremony: status.ceremony.map(ceremony_out),
         version: status.version.into(),
+        commit: status.commit.into(),
         waits_for: waits_for(&status.own).into(),
         share_epoch: status.share_epoch,
         held: status.held.map(|Holder { index, digest, .. }| v1::HeldShare {

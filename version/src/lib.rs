@@ -1,0 +1,12 @@
+//! claviger-version: the version and the commit of this build.
+//!
+//! It changes with every commit, and so does each crate that uses it. Only programs depend on it, and hand the values on.
+
+/// As in `Cargo.toml`, such as `0.3.0`.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The first 12 digits of the commit; `unknown` outside of git. The variable `CLAVIGER_COMMIT` of the build overrides it.
+pub const COMMIT: &str = env!("CLAVIGER_BUILD_COMMIT");
+
+/// What `--version` prints after the program's name.
+pub const VERSION_AND_COMMIT: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("CLAVIGER_BUILD_COMMIT"), ")");
