@@ -44,7 +44,7 @@ spec:
           labelSelector: { matchLabels: { app: claviger } }
       containers:
         - name: clavigerd
-          image: registry.example.org/claviger:0.1.0
+          image: registry.example.org/claviger:0.3.0
           args: [run, --config, /etc/claviger/clavigerd.toml]
           env:
             - { name: CLAVIGERD_NODE_ID, value: "NODE" }
