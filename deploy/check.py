@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Holds deploy/ to docs/metrics.md, and that page's outcomes to the source: what they name is there.
+"""Holds deploy/ to docs/metrics.md, and the outcomes in docs/errors.md to the source: what they name is there.
 
 Wants promtool as its argument. Says all that is wrong, and ends with 1 if anything is.
 """
@@ -58,15 +58,14 @@ def metrics_on_the_page():
 
 def outcomes_in_source():
     failures, pages = text("node/core/src/error.rs"), text("node/core/src/audit.rs")
-    words = set(re.findall(r'= \d+ "(\w+)"', failures)) | set(re.findall(r'OutcomeWord::\w+ => "(\w+)"', pages))
+    words = set(re.findall(r'= \d+ "(\w+)"', failures)) | set(re.findall(r'(?:OutcomeWord|OpenedBy)::\w+ => "(\w+)"', pages))
     # An intent is never an answer.
     return words - {"pending"}
 
 
-def first_column(heading):
-    """The words in backquotes that the tables' first columns have, in the section of docs/metrics.md."""
-    section = re.split(r"^#+ ", text("docs/metrics.md"), flags=re.M)
-    rows = re.findall(r"^\|([^|]*)\|", next(s for s in section if s.startswith(heading)), re.M)
+def outcomes_on_the_page():
+    """The words in backquotes in the first columns of the tables of docs/errors.md."""
+    rows = re.findall(r"^\|([^|]*)\|", text("docs/errors.md"), re.M)
     return {word for row in rows for word in re.findall(r"`(\w+)`", row)}
 
 
@@ -164,7 +163,7 @@ def tls_files(toml):
 def main(promtool):
     files = parsed()
     metrics, outcomes = metrics_on_the_page(), outcomes_in_source()
-    same("docs/metrics.md", outcomes, first_column("Outcomes"))
+    same("docs/errors.md", outcomes, outcomes_on_the_page())
 
     rules = [rule for group in files["deploy/prometheus/claviger.rules.yml"]["groups"] for rule in group["rules"]]
     known = metrics | PROMETHEUS_OWN | {rule["record"] for rule in rules if "record" in rule}
