@@ -129,6 +129,7 @@ async fn live(config: Config, home: Option<Home>, ticket: Option<Ticket>, around
     let mut node_config = node_config(&config, ticket)?;
     if home.as_ref().is_some_and(|home| home.short_periods) {
         node_config.period_min = Duration::from_secs(1);
+        node_config.timings.old_keys_quiet_ms = 1_000;
     }
     let node = Arc::new(Node::start(env, node_config).await?);
     let running = Running::start(&config, &node, &tls, disk.clone(), sockets, around.beside);

@@ -17,8 +17,6 @@ use std::time::Duration;
 const DONE: &[u8] = b"old-keys-removed";
 /// Revision of the destruction up to which material was removed, in 8 bytes.
 const DESTROYED: &[u8] = b"destroyed-keys-removed";
-/// How long to wait after a new config, because several may come in a row.
-const QUIET: Duration = Duration::from_secs(60);
 
 /// How long a leader waits for followers that lack some of the log. Otherwise a snapshot transfer to them would have to begin again.
 const FOLLOWERS_WAIT: Duration = Duration::from_secs(3_600);
@@ -29,6 +27,7 @@ pub(crate) struct OldKeys {
     pub log: Log,
     pub shared_state: Arc<SharedState>,
     pub disk: Arc<dyn Disk>,
+    pub quiet: Duration,
 }
 
 enum Ended {
@@ -66,7 +65,7 @@ impl OldKeys {
                 revision.changed().await?;
                 continue;
             }
-            runtime::sleep(QUIET).await;
+            runtime::sleep(self.quiet).await;
             if self.newest_header() != newest {
                 continue;
             }

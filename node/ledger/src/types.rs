@@ -53,6 +53,8 @@ pub struct Timings {
     /// Log entries between two checkpoints.
     pub checkpoint_entries: u64,
     pub tick_ms: u64,
+    /// Wait before old keys are removed from the disk, because several configs or destructions may come in a row.
+    pub old_keys_quiet_ms: u64,
 }
 
 impl Default for Timings {
@@ -69,6 +71,7 @@ impl Default for Timings {
             log_bytes_max: 512 << 20,
             checkpoint_entries: 1_000,
             tick_ms: 60_000,
+            old_keys_quiet_ms: 60_000,
         }
     }
 }

@@ -197,6 +197,7 @@ impl Parts {
             log: self.log.clone(),
             shared_state: self.shared_state.clone(),
             disk: self.disk.clone(),
+            quiet: Duration::from_millis(self.config.timings.old_keys_quiet_ms),
         };
         *self.tasks.lock() = vec![
             runtime::spawn(purger.run()),

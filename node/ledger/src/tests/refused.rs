@@ -30,6 +30,7 @@ const SHORT: Timings = Timings {
     log_bytes_max: 512 << 20,
     checkpoint_entries: 1_000,
     tick_ms: 60_000,
+    old_keys_quiet_ms: 60_000,
 };
 
 /// Three nodes. The third one was away for so long that it needs a snapshot.
