@@ -13,9 +13,11 @@ CARGO := tools/cargo
 unexport ROCKSDB_LIB_DIR
 
 PROFILE := --profile ci
+# The simulator and its tests have a build of their own, below.
+WORKSPACE := --workspace --exclude claviger-sim
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 # With the examples, because cargo then takes features as it does for tests: programs alone would all be compiled twice.
-PROGRAMS = $(CARGO) build --workspace --bins --examples $(PROFILE)
+PROGRAMS = $(CARGO) build $(WORKSPACE) --bins --examples $(PROFILE)
 # What the demo runs. The example is a small one, for the same reason. Programs that were built for tests are taken, if they are there; and
 # RocksDB out of the compiler cache, if it was compiled for `make package`.
 DEMO = --bin clavigerd --bin claviger --bin claviger-demo --example encrypt --profile $(DEMO_PROFILE) $(DEMO_ROCKSDB)
@@ -24,8 +26,9 @@ DEMO_ROCKSDB = $(if $(wildcard $(TARGET)/release/clavigerd),--config profile.dem
 
 # The simulator has planted bugs compiled in, so it lies in a folder of its own. SIM_PROFILE=--release, or nothing for a
 # debug build: the traces are the same.
-SIM_PROFILE ?= $(PROFILE)
+SIM_PROFILE ?= --profile sim
 SIM_TARGET := $(TARGET)/planted
+SIM_BUILD := -p claviger-sim --features mutants --target-dir $(SIM_TARGET)
 SIM = $(SIM_TARGET)/$(or $(lastword $(subst --release,release,$(subst --profile ,,$(SIM_PROFILE)))),debug)/sim
 COMMIT := $(shell git rev-parse HEAD 2>/dev/null || echo none)
 
@@ -45,7 +48,7 @@ setup-build setup-demo:
 
 .PHONY: build
 build: setup ## Build everything that tests and the demo use
-	$(CARGO) build --workspace --all-targets $(PROFILE)
+	$(CARGO) build $(WORKSPACE) --all-targets $(PROFILE)
 
 # Programs with changes that are not committed say so. Empty: version/build.rs asks git.
 RELEASE_COMMIT = $(or $(CLAVIGER_COMMIT),$(shell git ls-files --error-unmatch Makefile >/dev/null 2>&1 && ! git diff --quiet HEAD && echo $$(git rev-parse HEAD | cut -c -12)-dirty))
@@ -66,7 +69,7 @@ package-check: setup ## Install the package into an empty root, and take the tou
 
 .PHONY: demo
 demo: setup-demo ## Three node processes, a ceremony, keys, a killed leader: a story that checks itself (KEEP=1 leaves it running)
-	$(CARGO) build --workspace $(DEMO)
+	$(CARGO) build $(WORKSPACE) $(DEMO)
 	$(TARGET)/$(DEMO_PROFILE)/claviger-demo
 
 .PHONY: drill-custody
@@ -79,11 +82,30 @@ drill-region: setup ## A second region takes over, as planned and after a disast
 	$(PROGRAMS)
 	$(TARGET)/ci/claviger-drill region
 
+# Most tests with real processes wait, so two processors get three slots; .config/nextest.toml gives the others more room.
+NEXTEST = NEXTEST_TEST_THREADS=$(or $(NEXTEST_TEST_THREADS),$(shell echo $$(((3 * $$(nproc) + 1) / 2)))) $(CARGO) nextest run
+
 .PHONY: test
-test: setup ## All tests (no network, no containers)
-	$(PROGRAMS)
-	$(CARGO) nextest run --workspace --cargo-profile ci
-	$(CARGO) test --workspace $(PROFILE) --doc
+test: test-workspace $(if $(ONLY),,test-sim) ## All tests (no network, no containers; ONLY=part of a test's name, outside of the simulator)
+
+.PHONY: test-workspace
+test-workspace: setup
+	$(PROGRAMS) --tests
+	$(NEXTEST) $(WORKSPACE) --cargo-profile ci $(ONLY)
+	$(if $(ONLY),,$(CARGO) test $(WORKSPACE) $(PROFILE) --doc)
+
+# Each of these cuts the power at every step of one change, for minutes. `make test` takes one, which changes with the commit.
+INTERRUPTED := another_root_key another_barrier_term new_shares slots_of_hsms that_it_takes_both records_that_follow
+ONE_INTERRUPTED = $(word $(shell echo $$(($$(cksum <<< $(COMMIT) | cut -d ' ' -f 1) % $(words $(INTERRUPTED)) + 1))),$(INTERRUPTED))
+OTHERS_INTERRUPTED = $(addprefix --skip interrupted::,$(filter-out $(ONE_INTERRUPTED),$(INTERRUPTED)))
+
+.PHONY: test-sim
+test-sim: setup ## The simulator's own tests (ONLY=part of a test's name; part of `make test`)
+	$(CARGO) nextest run $(SIM_BUILD) --cargo-profile sim $(or $(ONLY),-- $(OTHERS_INTERRUPTED))
+
+.PHONY: test-slow
+test-slow: setup ## All six tests that interrupt a change of root key, shares or slots at every step, 7 minutes
+	$(CARGO) nextest run $(SIM_BUILD) --cargo-profile sim interrupted::
 
 CLIENTS = $(abspath $(TARGET))/tools/clients
 
@@ -97,17 +119,21 @@ test-protocols: setup ## Unmodified clients of KMIP, Transit, Kubernetes and Goo
 .PHONY: test-root
 test-root: setup ## Keys are in a node's memory while it is open, and gone when it is sealed (root; part of `make test` where that is root's)
 	$(PROGRAMS)
-	$(CARGO) test --workspace $(PROFILE) --test e2e memory:: -- --nocapture
+	$(CARGO) test $(WORKSPACE) $(PROFILE) --test e2e memory:: -- --nocapture
 
 .PHONY: files
 files: setup ## Many gigabytes through pipes and real nodes, in constant memory (GIB=16)
 	$(PROGRAMS)
-	CLAVIGER_FILES_GIB=$(or $(GIB),16) $(CARGO) test --workspace $(PROFILE) --test e2e files::
+	CLAVIGER_FILES_GIB=$(or $(GIB),16) $(CARGO) test $(WORKSPACE) $(PROFILE) --test e2e files::
 
 .PHONY: lint
 lint: setup ## Format, clippy with warnings as errors, house rules
 	cargo fmt --all --check
 	$(CARGO) clippy --workspace --all-targets $(PROFILE) -- -D warnings
+
+.PHONY: doc
+doc: setup ## The documentation of our crates, with warnings as errors, in target/doc
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps $(PROFILE)
 
 # Taken out of its package by .ci/setup, unless it is installed.
 PROMTOOL = $(or $(wildcard $(TARGET)/tools/promtool),promtool)
@@ -146,7 +172,7 @@ sim-bench: sim-build ## Simulated seconds per second of processor time
 
 .PHONY: sim-build
 sim-build: setup
-	CARGO_TARGET_DIR=$(SIM_TARGET) cargo build -p claviger-sim --bin sim --features mutants $(SIM_PROFILE)
+	$(CARGO) build $(SIM_BUILD) --bin sim $(SIM_PROFILE)
 
 .PHONY: powercut
 powercut: setup ## The power goes under three real nodes, again and again (root; N=20 cuts, SEED=n, ONLY=cuts|liars|damage)
@@ -182,7 +208,7 @@ unusual-table: setup ## What `claviger audit unusual` finds in invented usage, b
 # folder of their own.
 FUZZ_HOST = $(shell rustc -vV | sed -n 's/^host: //p')
 FUZZ_TARGET_DIR := $(TARGET)/fuzz
-FUZZ = $(FUZZ_TARGET_DIR)/$(FUZZ_HOST)/ci/fuzz
+FUZZ = $(FUZZ_TARGET_DIR)/$(FUZZ_HOST)/sim/fuzz
 FUZZ_FLAGS = -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
 	-Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares
 
@@ -193,22 +219,21 @@ fuzz: fuzz-build ## Every parser that a stranger reaches, a minute each (SECONDS
 .PHONY: fuzz-build
 fuzz-build: setup
 	RUSTFLAGS="$(FUZZ_FLAGS)" \
-		$(CARGO) build --target-dir $(FUZZ_TARGET_DIR) -p claviger-fuzz --bin fuzz --features search --target $(FUZZ_HOST) $(PROFILE)
+		$(CARGO) build --target-dir $(FUZZ_TARGET_DIR) -p claviger-fuzz --bin fuzz --features search --target $(FUZZ_HOST) --profile sim
 
 .PHONY: deny
 deny: setup ## Licences, bans and sources of the dependency tree
 	$(CARGO) deny --all-features check bans licenses sources
 
+# The simulator is compiled meanwhile, with what the other steps leave of the processors. If that fails, test-sim fails too.
 .PHONY: ci
-ci: setup ## Everything that must be green: lints, deploy files, tests, protocols, package (as root), demo, simulator, planted bugs
-	$(MAKE) --no-print-directory lint
-	$(MAKE) --no-print-directory deploy-check
-	$(MAKE) --no-print-directory test
-	$(MAKE) --no-print-directory test-protocols
-	[ "$$(id -u)" -ne 0 ] || $(MAKE) --no-print-directory package-check
-	$(MAKE) --no-print-directory demo
-	$(MAKE) --no-print-directory sim
-	$(MAKE) --no-print-directory sim-some
+ci: setup ## Everything that must be green: lints, docs, licences, deploy files, tests, protocols, package (as root), demo, simulator, planted bugs
+	nice -n 19 $(CARGO) test --no-run $(SIM_BUILD) --profile sim > /dev/null 2>&1 & trap 'jobs -pr | xargs -r kill' EXIT; \
+	for step in lint doc deny deploy-check test-workspace test-protocols $$([ "$$(id -u)" -ne 0 ] || echo package-check) demo \
+		test-sim sim sim-some; do \
+		$(MAKE) --no-print-directory $$step || exit; \
+		echo "ci: $$step is green, after $$SECONDS s in all"; \
+	done
 
 .PHONY: clean
 clean: ## Remove what was built

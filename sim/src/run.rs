@@ -150,6 +150,10 @@ pub fn run(wish: &Wish) -> Report {
 #[cfg(feature = "mutants")]
 fn begin(wish: &Wish) {
     claviger_core::mutants::begin(wish.mutant, wish.beside, number_of(wish.seed, "rare branches"));
+    // A change that is interrupted at every step has fair weather: rare branches only multiply its steps.
+    if wish.interrupt.is_some() {
+        rest();
+    }
 }
 
 #[cfg(not(feature = "mutants"))]

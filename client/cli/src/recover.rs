@@ -62,7 +62,7 @@ Examples:
 /// What a node that goes on without a majority is told.
 #[derive(Args)]
 pub struct Recover {
-    /// Members of the restored snapshot that are lost for good and have no address under [peers], such as 1,2,3.
+    /// Members of the restored snapshot that are lost for good and have no address under `[peers]`, such as 1,2,3.
     #[arg(long, value_name = "N", value_delimiter = ',')]
     unasked: Vec<u64>,
     /// Only rehearse the restore of the node's snapshot. The custodians read that it is a rehearsal.

@@ -33,11 +33,11 @@ pub mod label {
     pub const KEYRING_KEY: Label = Label("claviger/v1/keyring-key");
     /// Seals the keyring record.
     pub const KEYRING: Label = Label("claviger/v1/keyring");
-    /// Seals a record of a sealed table under B[t].
+    /// Seals a record of a sealed table under `B[t]`.
     pub const RECORD: Label = Label("claviger/v1/record");
-    /// Seals a bucket key under E[j].
+    /// Seals a bucket key under `E[j]`.
     pub const BUCKET: Label = Label("claviger/v1/bucket");
-    /// Seals key material under G[b].
+    /// Seals key material under `G[b]`.
     pub const MATERIAL: Label = Label("claviger/v1/material");
     /// Derives a message's key and commitment from key material.
     pub const MESSAGE: Label = Label("claviger/v1/message");

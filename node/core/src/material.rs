@@ -131,7 +131,7 @@ impl WrappingKeys {
         WrappingKeys(SecretBytes::take(keys))
     }
 
-    /// The plaintext of the bucket record: format u16, epoch j u32, then each key as SU(E[j]; lineage j b).
+    /// The plaintext of the bucket record: format u16, epoch j u32, then each key as SU(`E[j]`; lineage j b).
     pub fn seal(&self, keyring: &Keyring, lineage: &Lineage, drbg: &mut Drbg) -> Vec<u8> {
         let (epoch, wrapping) = keyring.epoch();
         let mut w = Writer::with_room(6 + BUCKETS * WRAPPED_BYTES);
@@ -156,7 +156,7 @@ impl WrappingKeys {
         Some(WrappingKeys(SecretBytes::take(keys)))
     }
 
-    /// The plaintext of a material record: format u16, SU(G[b]; tenant key version material-id algorithm usage export
+    /// The plaintext of a material record: format u16, SU(`G[b]`; tenant key version material-id algorithm usage export
     /// origin).
     pub fn seal_material(&self, material: &Material, salt: Fresh<SALT_BYTES>) -> Vec<u8> {
         let mut w = Writer::with_room(2 + material.secret.size_bytes() + SU_BYTES);
@@ -184,7 +184,7 @@ impl WrappingKeys {
         Some(Material::new(*context, opened))
     }
 
-    /// The plaintext of an object's material record: SU(G[b]; SHA-256(path spec)). No key's context has the length of a digest.
+    /// The plaintext of an object's material record: SU(`G[b]`; SHA-256(path spec)). No key's context has the length of a digest.
     pub fn seal_object(&self, object: &ObjectRecord, material: &SecretBytes, salt: Fresh<SALT_BYTES>) -> Vec<u8> {
         let ((key, ctx), mut out) = (self.object_sealing(object), Vec::with_capacity(material.size_bytes() + SU_BYTES));
         kdf::seal_onto(&mut out, &key, label::MATERIAL, &ctx, material.expose(), salt);

@@ -44,11 +44,15 @@ impl Worker {
         self.done.load(Ordering::Acquire)
     }
 
-    /// Waits for that many more successes.
+    /// Waits for that many more successes. Fails if they stop coming, however fast this machine is.
     pub async fn more(&self, count: u64) -> Result<()> {
-        let (started, wanted) = (Instant::now(), self.successes() + count);
+        let (mut seen, mut seen_at) = (self.successes(), Instant::now());
+        let wanted = seen + count;
         while self.successes() < wanted {
-            if started.elapsed() > SETTLED_WITHIN || self.task.is_finished() {
+            if self.successes() > seen {
+                (seen, seen_at) = (self.successes(), Instant::now());
+            }
+            if seen_at.elapsed() > SETTLED_WITHIN || self.task.is_finished() {
                 return Err(HarnessError::new(format!(
                     "{}: no {count} more successes in time",
                     self.journal.display()

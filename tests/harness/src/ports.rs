@@ -2,17 +2,21 @@
 
 use crate::error::{HarnessError, Result};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
+use std::os::unix::process::parent_id;
+use std::process::id;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 const FIRST: u32 = 20_000;
 const COUNT: u32 = 11_000;
 
+/// Ports for each of the tests that nextest runs at once. A test takes a few dozen.
+const PORTS_OF_SLOT: u32 = 256;
+
 static TAKEN: AtomicU32 = AtomicU32::new(0);
 
 /// An address on loopback where nobody listens, given out once by this process.
 pub fn free() -> Result<SocketAddrV4> {
-    // Processes that run at the same time begin at different places.
-    let start = std::process::id().wrapping_mul(211);
+    let start = first_offset();
     for _ in 0..COUNT {
         let offset = start.wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed)) % COUNT;
         let port = u16::try_from(FIRST + offset).expect("the range ends below 65,536");
@@ -22,4 +26,14 @@ pub fn free() -> Result<SocketAddrV4> {
         }
     }
     Err(HarnessError::new("no free port on loopback"))
+}
+
+/// A port is free between its choice and the start of its node, and during each restart. So the tests of one run get ranges that do
+/// not overlap; other processes begin at places that probably differ.
+fn first_offset() -> u32 {
+    let slot = std::env::var("NEXTEST_TEST_GLOBAL_SLOT").ok().and_then(|slot| slot.parse::<u32>().ok());
+    match slot {
+        Some(slot) => parent_id() * 211 + slot * PORTS_OF_SLOT + id() % (PORTS_OF_SLOT / 2),
+        None => id() * 211,
+    }
 }

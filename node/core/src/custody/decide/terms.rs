@@ -85,7 +85,7 @@ pub fn rotate_barrier(
 const ON_THEIR_WAY: &str = "a cluster whose records are all encrypted under the newest barrier term; that is still \
                             under way";
 
-/// As [`rotate_barrier`], if the newest term is at least [`TERM_MS`] old; else none.
+/// As [`rotate_barrier`], if the newest term is at least `TERM_MS` old; else none.
 pub fn rotate_barrier_in_time(txn_ctx: &TxnContext<'_>, root: &Root, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
     if txn_ctx.now.since_ms(txn_ctx.keyring.term_since()) < TERM_MS {
         return Ok(None);
