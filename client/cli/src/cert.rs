@@ -3,12 +3,13 @@
 //! Callers and peers need separate authorities: run `create-ca` twice. Keys are Ed25519, or P-256 for callers whose TLS
 //! libraries require it.
 
+mod renew;
 mod signing_request;
 
 use crate::clock;
 use crate::failure::Failure;
 use crate::files::{self, Readers};
-use crate::output::Report;
+use crate::output::{self, Report};
 use crate::random;
 use crate::x509::{self, Facts, PEM_BYTES_MAX};
 use clap::{Args, Subcommand, ValueEnum};
@@ -27,6 +28,7 @@ pub const EXAMPLES: &str = "\
 Examples:
   claviger cert create-ca --out pki/callers --algorithm p256
   claviger cert issue --ca pki/callers --out pki/me --domain example.org --kind operator --name me
+  claviger cert renew pki/me.crt --ca pki/callers
   claviger cert show pki/me.crt";
 
 const CREATE_EXAMPLES: &str = "\
@@ -41,7 +43,8 @@ Examples:
 
 const ISSUE_EXAMPLES: &str = "\
 Writes PREFIX.crt and PREFIX.key (mode 0600), and prints the key hash, which `claviger role deny` takes. The URI in \
-the certificate names its owner: spiffe://DOMAIN/claviger/KIND/NAME. The NAME of a node is its number.
+the certificate names its owner: spiffe://DOMAIN/claviger/KIND/NAME. The NAME of a node is its number. To \
+renew a certificate, use `claviger cert renew`.
 
 Examples:
   claviger cert issue --ca pki/callers --out pki/me --domain example.org --kind operator --name me
@@ -49,8 +52,6 @@ Examples:
       --domain example.org --kind node --name 1 --ip 10.0.0.1 --dns node1.example.org
   claviger cert issue --ca pki/peers --out pki/node1 \\
       --domain example.org --kind node --name 1
-  claviger cert issue --ca pki/peers --out pki/node1-new \\
-      --domain example.org --kind node --name 1 --key pki/node1.key
   claviger cert issue --ca pki/callers --out pki/app \\
       --uri spiffe://example.org/claviger/service/app --days 30
   claviger cert sign --ca pki/callers --out pki/vcenter --csr vcenter.csr \\
@@ -80,6 +81,9 @@ pub enum Verb {
     /// Issue a certificate, for a new key or for a signing request.
     #[command(visible_alias = "sign", after_help = ISSUE_EXAMPLES)]
     Issue(Issue),
+    /// Renew a certificate: the same key and the same names, valid from now on.
+    #[command(after_help = renew::EXAMPLES)]
+    Renew(renew::Renew),
     /// Show the contents of certificates.
     #[command(after_help = SHOW_EXAMPLES)]
     Show(Show),
@@ -109,7 +113,7 @@ pub struct CreateCa {
     /// How long it is valid, in days.
     #[arg(long, value_name = "DAYS", default_value_t = 3_650, value_parser = clap::value_parser!(u64).range(1..=36_500))]
     days: u64,
-    /// Replace existing files. Nodes that trust the new authority refuse certificates of the old one.
+    /// Replace existing files, and keep a copy of them. Nodes that trust the new authority refuse certificates of the old one.
     #[arg(long)]
     force: bool,
 }
@@ -150,9 +154,12 @@ pub struct Issue {
     /// Certify the key in this signing request (PEM or DER). The names and extensions that it asks for are ignored.
     #[arg(long, value_name = "FILE", conflicts_with = "key")]
     csr: Option<PathBuf>,
-    /// Replace files that exist.
+    /// Replace files that exist. A node keeps its key.
     #[arg(long)]
     force: bool,
+    /// With --force: replace a node's key too, and keep a copy of the old one. A node does not start with another key in [tls.peers].
+    #[arg(long, conflicts_with_all = ["key", "csr"])]
+    new_key: bool,
 }
 
 /// Which certificates to show.
@@ -176,6 +183,7 @@ pub fn run(verb: Verb) -> Result<Report, Failure> {
     match verb {
         Verb::CreateCa(ask) => create_ca(&ask),
         Verb::Issue(ask) => issue(&ask),
+        Verb::Renew(ask) => renew::run(&ask),
         Verb::Show(ask) => show(&ask),
     }
 }
@@ -192,6 +200,7 @@ fn create_ca(ask: &CreateCa) -> Result<Report, Failure> {
     })?;
     let certificate = params.self_signed(&key).map_err(unmade)?;
     files::folder(&ask.out)?;
+    keep_copies(&certificate_file, &key_file)?;
     write_key(&key_file, &key)?;
     files::replace(&certificate_file, certificate.pem().as_bytes(), Readers::Anyone)?;
     let mut report = reported(&certificate_file, Some(&key_file), certificate.der())?;
@@ -205,12 +214,32 @@ fn issue(ask: &Issue) -> Result<Report, Failure> {
     let (certificate_file, key_file) = (with_extension(&ask.out, "crt"), with_extension(&ask.out, "key"));
     let new: &[&Path] =
         if ask.key.is_some() || ask.csr.is_some() { &[&certificate_file] } else { &[&certificate_file, &key_file] };
-    files::refuse_existing(new, ask.force)?;
+    files::refuse_existing(new, ask.force).map_err(|exists| {
+        exists.next(format!(
+            "renew it with `claviger cert renew {} --ca {}`; or choose another place, or replace it with --force",
+            certificate_file.display(),
+            ask.ca.display()
+        ))
+    })?;
     let identity = identity(ask)?;
+    let replaced = x509::read(&certificate_file).ok().map(|mut all| all.swap_remove(0));
+    // A node's key is its identity in the cluster: the node cannot start with another one.
+    let is_same_node =
+        identity.kind == IdentityKind::Node && replaced.as_ref().is_none_or(|old| old.uris == [identity.to_string()]);
+    let keeps_key = is_same_node && new.len() == 2 && key_file.exists() && !ask.new_key;
     let (issuer, authority) = authority(&ask.ca)?;
-    let leaf = leaf(ask, &identity, until(ask.days, identity.kind, &authority)?)?;
+    let leaf = leaf(&identity, &ask.dns, &ask.ip, until(ask.days, usual_seconds(identity.kind), &authority)?)?;
     let (certificate, made_key) = match &ask.csr {
         Some(file) => (leaf.signed_by(&signing_request::public_key(file)?, &issuer), None),
+        None if keeps_key => {
+            let other_key = "give --new-key to replace it; the key in [tls.peers] of a node that has run must stay";
+            let key = key_of(&key_file).map_err(|why| if why.next.is_some() { why } else { why.next(other_key) })?;
+            if key.algorithm() != issuer.key().algorithm() {
+                return Err(files::at(&key_file, "has another algorithm than the authority in --ca").next(other_key));
+            }
+            output::warn(&format!("{} is kept, as it is a node's key; --new-key replaces it", key_file.display()));
+            (leaf.signed_by(&key, &issuer), None)
+        }
         None => {
             let algorithm = issuer.key().algorithm();
             let key = ask.key.as_deref().map_or_else(|| new_key(algorithm), key_of)?;
@@ -225,10 +254,37 @@ fn issue(ask: &Issue) -> Result<Report, Failure> {
         files::folder(folder)?;
     }
     if let Some(key) = &made_key {
+        // Only a caller's own key is replaced without a copy: that is what follows a leak.
+        if is_same_node || replaced.as_ref().is_some_and(|old| old.uris != [identity.to_string()]) {
+            keep_copies(&certificate_file, &key_file)?;
+        }
         write_key(&key_file, key)?;
     }
     files::replace(&certificate_file, certificate.pem().as_bytes(), Readers::Anyone)?;
-    reported(&certificate_file, made_key.map(|_| &key_file), certificate.der())
+    if let Some(old) = replaced.filter(|old| !old.hosts.is_empty() && ask.dns.is_empty() && ask.ip.is_empty()) {
+        output::warn(&format!(
+            "the new certificate lacks the hosts of the old one, {}; give --dns or --ip",
+            old.hosts.join(", ")
+        ));
+    }
+    reported(&certificate_file, (made_key.is_some() || keeps_key).then_some(&key_file), certificate.der())
+}
+
+/// Copies a key that is about to be replaced, and its certificate, to names that are free.
+fn keep_copies(certificate_file: &Path, key_file: &Path) -> Result<(), Failure> {
+    if !key_file.exists() {
+        return Ok(());
+    }
+    let names = |number: u64| [certificate_file, key_file].map(|file| with_extension(file, &format!("old-{number}")));
+    let is_free = |copies: &[PathBuf; 2]| copies.iter().all(|copy| copy.symlink_metadata().is_err());
+    let [certificate_copy, key_copy] =
+        (1..).map(names).find(is_free).expect("a folder has fewer files than there are numbers");
+    files::replace(&key_copy, &files::read(key_file, PEM_BYTES_MAX)?, Readers::Owner)?;
+    if certificate_file.exists() {
+        files::replace(&certificate_copy, &files::read(certificate_file, PEM_BYTES_MAX)?, Readers::Anyone)?;
+    }
+    output::warn(&format!("{} is replaced; the old key is now in {}", key_file.display(), key_copy.display()));
+    Ok(())
 }
 
 fn identity(ask: &Issue) -> Result<Identity, Failure> {
@@ -250,14 +306,19 @@ fn identity(ask: &Issue) -> Result<Identity, Failure> {
     }
 }
 
-fn leaf(ask: &Issue, identity: &Identity, until_s: u64) -> Result<CertificateParams, Failure> {
+fn leaf(
+    identity: &Identity,
+    dns_names: &[String],
+    addresses: &[IpAddr],
+    until_s: u64,
+) -> Result<CertificateParams, Failure> {
     let mut params = params(&format!("{} {}", identity.kind.word(), identity.name), until_s);
     let text = |t: &str| t.try_into().map_err(|_| Failure::new("a DNS name is plain ASCII"));
     params.subject_alt_names = vec![SanType::URI(text(&identity.to_string())?)];
-    for dns in &ask.dns {
+    for dns in dns_names {
         params.subject_alt_names.push(SanType::DnsName(text(dns)?));
     }
-    params.subject_alt_names.extend(ask.ip.iter().copied().map(SanType::IpAddress));
+    params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if identity.kind == IdentityKind::Node {
@@ -281,16 +342,19 @@ fn params(name: &str, until_s: u64) -> CertificateParams {
     params
 }
 
-/// The end of validity, in seconds since 1970: never after that of the authority.
-fn until(days: Option<u64>, kind: IdentityKind, authority: &Facts) -> Result<u64, Failure> {
+fn usual_seconds(kind: IdentityKind) -> u64 {
+    DAY_S * if kind == IdentityKind::Custodian { CUSTODIAN_DAYS } else { ISSUE_DAYS }
+}
+
+/// The end of validity, in seconds since 1970: after `days`, or else after `usual_s`; never after that of the authority.
+fn until(days: Option<u64>, usual_s: u64, authority: &Facts) -> Result<u64, Failure> {
     let ends = authority.not_after.0 / 1_000;
     let left = ends.saturating_sub(now_s());
-    let usual = if kind == IdentityKind::Custodian { CUSTODIAN_DAYS } else { ISSUE_DAYS };
     match days {
         _ if left == 0 => {
             Err(Failure::new("the authority has expired").next("make a new one with `claviger cert create-ca`"))
         }
-        None => Ok(ends.min(now_s() + usual * DAY_S)),
+        None => Ok(ends.min(now_s() + usual_s)),
         Some(days) if days * DAY_S > left => Err(Failure::new("the certificate would outlive its authority")
             .next(format!("ask for at most {} days, or make a new authority", left / DAY_S))),
         Some(days) => Ok(now_s() + days * DAY_S),

@@ -5,7 +5,7 @@ use clap::Args;
 use claviger_host::private_file::is_too_open;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
@@ -57,6 +57,15 @@ pub fn folder(path: &Path) -> Result<(), Failure> {
 pub fn replace(path: &Path, bytes: &[u8], readers: Readers) -> Result<(), Failure> {
     let (mut file, part) = Part::create(path, readers)?;
     file.write_all(bytes).map_err(|e| at(path, e))?;
+    part.finish(&file)
+}
+
+/// Like [`replace`] for a file that exists, which keeps its owner and its mode: the program that reads it still can.
+pub fn rewrite(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+    let old = fs::metadata(path).map_err(|e| at(path, e))?;
+    let (mut file, part) = Part::create(path, Readers::Owner)?;
+    fchown(&file, Some(old.uid()), Some(old.gid())).map_err(|e| at(path, format!("cannot keep its owner: {e}")))?;
+    file.set_permissions(old.permissions()).and_then(|()| file.write_all(bytes)).map_err(|e| at(path, e))?;
     part.finish(&file)
 }
 

@@ -153,3 +153,104 @@ fn the_two_authorities_have_names_that_tell_them_apart() {
     assert_eq!(called("claviger cert create-ca --out @/pki/peers"), "CN=Claviger CA peers");
     assert_eq!(called("claviger cert create-ca --out @/other --name Payments"), "CN=Payments");
 }
+
+fn read(folder: &Path, name: &str) -> String {
+    fs::read_to_string(folder.join(name)).unwrap()
+}
+
+#[test]
+fn force_keeps_the_key_of_a_node_and_new_key_keeps_a_copy() {
+    let folder = with_ca();
+    let (folder, issue) = (folder.path(), format!("{ISSUE} --out @/peer --kind node --name 1"));
+    let first = line(folder, &issue).unwrap();
+    let key = read(folder, "peer.key");
+    assert!(line(folder, &issue).unwrap_err().next.unwrap().starts_with("renew it with `claviger cert renew "));
+    let forced = line(folder, &format!("{issue} --force")).unwrap();
+    assert_eq!((&forced["key_hash"], &forced["key_file"]), (&first["key_hash"], &first["key_file"]));
+    assert_ne!(forced["serial"], first["serial"]);
+
+    line(folder, "claviger cert create-ca --out @/callers --algorithm p256").unwrap();
+    let wrong_authority = line(folder, &format!("{issue} --force").replace("@/ca ", "@/callers ")).unwrap_err();
+    assert!(wrong_authority.next.unwrap().contains("--new-key"));
+    assert_eq!(read(folder, "peer.key"), key);
+
+    for _ in 0..2 {
+        assert_ne!(line(folder, &format!("{issue} --force --new-key")).unwrap()["key_hash"], first["key_hash"]);
+    }
+    assert_eq!(read(folder, "peer.key.old-1"), key, "the second copy does not replace the first");
+    assert_eq!(fs::metadata(folder.join("peer.key.old-2")).unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn force_keeps_a_copy_when_it_overwrites_another_node_or_an_authority() {
+    let folder = with_ca();
+    let folder = folder.path();
+    for (prefix, other) in [("a", "--kind node --name 2"), ("b", "--kind service --name app")] {
+        line(folder, &format!("{ISSUE} --out @/{prefix} --kind node --name 1")).unwrap();
+        let key = read(folder, &format!("{prefix}.key"));
+        line(folder, &format!("{ISSUE} --out @/{prefix} {other} --force")).unwrap();
+        assert_ne!(read(folder, &format!("{prefix}.key")), key, "two owners do not share a key");
+        assert_eq!(read(folder, &format!("{prefix}.key.old-1")), key);
+    }
+    let before = [read(folder, "ca/ca.crt"), read(folder, "ca/ca.key")];
+    line(folder, "claviger cert create-ca --out @/ca --force").unwrap();
+    assert_eq!([read(folder, "ca/ca.crt.old-1"), read(folder, "ca/ca.key.old-1")], before);
+}
+
+#[test]
+fn renew_keeps_key_names_lifetime_and_the_rest_of_the_file() {
+    let folder = with_ca();
+    let folder = folder.path();
+    let first =
+        line(folder, &format!("{ISSUE} --out @/n --kind node --name 1 --ip ::1 --dns n.test --days 30")).unwrap();
+    // Key and certificate in one file, as MongoDB wants them, saved on Windows.
+    let key = format!("\u{feff}{}", read(folder, "n.key"));
+    fs::write(folder.join("n.pem"), format!("{key}{}", read(folder, "n.crt").replace('\n', "\r\n"))).unwrap();
+    fs::set_permissions(folder.join("n.pem"), fs::Permissions::from_mode(0o640)).unwrap();
+    let renewed = line(folder, "claviger cert renew @/n.pem --ca @/ca").unwrap();
+    for same in ["key_hash", "uris", "hosts", "subject", "issuer"] {
+        assert_eq!(renewed[same], first[same], "{same}");
+    }
+    assert_ne!(renewed["serial"], first["serial"]);
+    let written = x509::read(&folder.join("n.pem")).unwrap().swap_remove(0);
+    assert_eq!(
+        (json!(written.serial), (written.not_after.0 - written.not_before.0) / 86_400_000),
+        (renewed["serial"].clone(), 30)
+    );
+    assert!(read(folder, "n.pem").starts_with(&key));
+    assert_eq!(fs::metadata(folder.join("n.pem")).unwrap().permissions().mode() & 0o777, 0o640);
+}
+
+#[test]
+fn refuses_to_renew_what_the_authority_has_not_signed() {
+    let folder = with_ca();
+    let folder = folder.path();
+    // The same name as ours: only the signature differs.
+    line(folder, "claviger cert create-ca --out @/other/ca").unwrap();
+    line(folder, "claviger cert issue --ca @/other/ca --out @/x --uri spiffe://example.org/claviger/operator/root")
+        .unwrap();
+    let before = read(folder, "x.crt");
+    for (words, why) in [
+        ("@/x.crt --ca @/ca", "was not signed by the authority"),
+        ("@/x.crt --ca @/ca --old-ca @/x.crt", "was not signed by the authority"),
+        ("@/x.key --ca @/ca", "holds no certificate"),
+        ("@/ca/ca.crt --ca @/ca", "is the certificate of an authority"),
+    ] {
+        let refused = line(folder, &format!("claviger cert renew {words}")).unwrap_err();
+        assert!(refused.message.contains(why), "{words}: {}", refused.message);
+    }
+    assert_eq!(read(folder, "x.crt"), before);
+    line(folder, "claviger cert renew @/x.crt --ca @/ca --old-ca @/other/ca").unwrap();
+    line(folder, "claviger cert renew @/x.crt --ca @/ca").expect("now it is ours");
+}
+
+#[test]
+fn a_certificate_that_ended_with_its_authority_gets_the_usual_lifetime_again() {
+    let folder = with_ca();
+    let folder = folder.path();
+    line(folder, "claviger cert create-ca --out @/old --days 5").unwrap();
+    line(folder, "claviger cert issue --ca @/old --out @/x --uri spiffe://example.org/claviger/service/app").unwrap();
+    line(folder, "claviger cert renew @/x.crt --ca @/ca --old-ca @/old").unwrap();
+    let renewed = x509::read(&folder.join("x.crt")).unwrap().swap_remove(0);
+    assert_eq!((renewed.not_after.0 - renewed.not_before.0) / 86_400_000, 90);
+}
