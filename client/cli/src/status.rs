@@ -140,6 +140,13 @@ impl Status {
             text += &format!("\n\nas node {} sees it: {}, feature level {level}\n", cluster.node, leader(cluster));
             text += &with_locations(&NODE_HEAD, cluster.nodes.iter().map(node_row).collect(), &cluster.nodes);
             text += &level_waits(cluster).map(|waits| format!("\n{waits}")).unwrap_or_default();
+            for node in cluster.nodes.iter().filter(|node| node.reload_failed) {
+                let advice = "Do not stop it; `clavigerd check` on its host says what is wrong";
+                text += &format!(
+                    "\nnode {} cannot use its new certificate files, and would not start again. {advice}",
+                    node.node
+                );
+            }
         }
         text + &self.ceremony().map(|c| format!("\n\n{}", ceremony_text(c))).unwrap_or_default()
     }
@@ -344,7 +351,7 @@ fn cluster_json(c: &v1::GetClusterStatusResponse) -> Value {
             "state": seal_state(n.state), "role": n.role,
             "term": n.term, "last_log_index": n.last_log_index, "applied_index": n.applied_index, "revision": n.revision,
             "version": n.version, "pid": n.pid, "feature_level": n.feature_level,
-            "location": n.location, "commit": n.commit,
+            "location": n.location, "commit": n.commit, "reload_failed": n.reload_failed,
         })
     };
     json!({

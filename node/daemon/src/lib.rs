@@ -17,6 +17,7 @@ mod evict_oldest;
 #[doc(hidden)]
 pub mod fuzz;
 mod hardening;
+mod identity_file;
 mod in_flight;
 mod line;
 mod listen;
@@ -68,7 +69,11 @@ pub fn run(file: &Path, ticket: Option<&Path>) -> Done {
 pub fn is_for_people(why: &(dyn Error + 'static)) -> bool {
     let damaged = why.downcast_ref::<OpenFailed>().is_some_and(|why| matches!(why, OpenFailed::Damaged { .. }));
     let refused = why.downcast_ref::<StartFailed>().is_some_and(StartFailed::is_for_people);
-    damaged || refused || why.is::<FolderGone>() || why.downcast_ref::<Ended>().is_some_and(|ended| ended.for_people)
+    damaged
+        || refused
+        || why.is::<FolderGone>()
+        || why.is::<identity_file::OtherKey>()
+        || why.downcast_ref::<Ended>().is_some_and(|ended| ended.for_people)
 }
 
 /// Like [`run`], with a layer between the node and its disk, for tests of disk faults.
@@ -150,6 +155,11 @@ pub fn check(file: &Path) -> Done<String> {
     }
     data_folder::check(&config.node.data_dir)?;
     let mut text = config.to_string();
+    match identity_file::compare(&config, &credentials.identity) {
+        // As text: status 3 is for a node that was started.
+        Ok(compared) => compared.map_err(|other| other.to_string())?,
+        Err(e) => writeln!(text, "# tls.peers: the key was not compared with that of the data folder: {e}")?,
+    }
     if let Some(hsm) = &config.hsm {
         // Only a warning, because a node without its HSM still votes. And no login: a service that checks before each
         // start would try a wrong PIN twice.

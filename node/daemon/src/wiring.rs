@@ -6,7 +6,7 @@ use crate::{
     data_folder::{self, FolderGone},
     dev::Home,
     entropy::MachineEntropy,
-    hardening,
+    hardening, identity_file,
     in_flight::InFlight,
     line,
     listen::{self, ListenerConfig, Stop},
@@ -116,6 +116,9 @@ async fn live(config: Config, home: Option<Home>, ticket: Option<Ticket>, around
     let hangup = signal(SignalKind::hangup())?;
     let clock = Arc::new(MachineClock);
     let tls = LiveTls::load(&config, clock.clone())?;
+    let identity = tls.now().identity;
+    // If the file cannot be read, opening the folder says why.
+    identity_file::compare(&config, &identity).unwrap_or(Ok(()))?;
     let sockets = Sockets::bind(&config)?;
     let addresses = sockets.addresses()?;
     let disk = Arc::new(Rocks::open(&config.node.data_dir, Box::new(end_at_once))?);
@@ -132,8 +135,10 @@ async fn live(config: Config, home: Option<Home>, ticket: Option<Ticket>, around
         node_config.timings.old_keys_quiet_ms = 1_000;
     }
     let node = Arc::new(Node::start(env, node_config).await?);
+    identity_file::write(&config, &identity);
     let running = Running::start(&config, &node, &tls, disk.clone(), sockets, around.beside);
-    let following = tokio::spawn(tls.follow(hangup));
+    let told = node.clone();
+    let following = tokio::spawn(tls.follow(hangup, move |failed| told.set_reload_failed(failed)));
     if let Some(home) = &home {
         node.init(home.init_request()).await.map_or_else(Home::initialized_before, |_| Ok(()))?;
         home.tell(addresses[0], addresses[2])?;

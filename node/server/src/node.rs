@@ -29,6 +29,7 @@ use claviger_proto::DESCRIPTOR_SET;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tonic::service::Routes;
 
@@ -121,6 +122,8 @@ pub enum StartFailed {
     Matrix(String),
     /// The audit log does not verify, or cannot be written.
     AuditLog(AuditLogFailed),
+    /// The member list has another identity key for this node.
+    OtherKey,
 }
 
 impl fmt::Display for StartFailed {
@@ -129,6 +132,10 @@ impl fmt::Display for StartFailed {
             StartFailed::Ledger(why) => why.fmt(f),
             StartFailed::Matrix(rpc) => write!(f, "no line of the policy's matrix says who may call {rpc}"),
             StartFailed::AuditLog(why) => write!(f, "the audit book: {why}"),
+            StartFailed::OtherKey => f.write_str(
+                "the key in [tls.peers] is not the key of this data folder, and a node cannot change its key: put the old key back, \
+                 and do not stop nodes that still run (runbook renew-certificates)",
+            ),
         }
     }
 }
@@ -141,6 +148,7 @@ impl StartFailed {
         match self {
             StartFailed::Ledger(why) => why.is_for_people(),
             StartFailed::AuditLog(why) => matches!(why, AuditLogFailed::Broken(_)),
+            StartFailed::OtherKey => true,
             StartFailed::Matrix(_) => false,
         }
     }
@@ -172,6 +180,14 @@ impl Node {
         )
         .await
         .map_err(StartFailed::Ledger)?;
+        // Before the audit log, which another key would report as damaged.
+        if ledger
+            .roster()
+            .is_some_and(|roster| roster.member(config.node).is_some_and(|own| own.key != config.identity.public()))
+        {
+            ledger.shutdown().await;
+            return Err(StartFailed::OtherKey);
+        }
         // After the ledger, which checks that the data folder belongs to this node: the audit log of another node must not be changed, nor
         // reported as broken.
         let audit_log = match AuditLog::open(&env, config.node, &config.identity) {
@@ -194,6 +210,7 @@ impl Node {
             items_of_callers: OfCallers::default(),
             clocks_asked: tokio::sync::Mutex::default(),
             stopping: watch::channel(false).0,
+            reload_failed: AtomicBool::new(false),
             config,
             env,
             ledger,
@@ -256,6 +273,11 @@ impl Node {
     /// True if the audit log can only be written again after a restart.
     pub fn audit_log_needs_restart(&self) -> bool {
         self.service.audit_log.needs_restart()
+    }
+
+    /// Notes for the status whether the node's newest certificate files could not be used.
+    pub fn set_reload_failed(&self, failed: bool) {
+        self.service.reload_failed.store(failed, Ordering::Relaxed);
     }
 
     /// True if the node's keys are in memory.

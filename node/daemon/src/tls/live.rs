@@ -81,15 +81,16 @@ impl LiveTls {
     fn read_again(&self) -> Result<(), FileMistake> {
         let next = Credentials::load(&self.config, self.clock.now())?;
         if next.identity != self.current.load().identity {
-            let what = "is for another key; a renewed certificate must keep the node's key".to_owned();
+            let what = "is for another key; a renewed certificate must keep the node's key. Put the old key back before this node \
+                        stops (runbook renew-certificates)".to_owned();
             return Err(FileMistake { file: self.config.tls_peers.cert.clone(), what });
         }
         self.current.store(Arc::new(next));
         Ok(())
     }
 
-    /// Reloads the files when one of them has changed, or on `hangup`. Never ends.
-    pub async fn follow(self: Arc<Self>, mut hangup: tokio::signal::unix::Signal) {
+    /// Reloads the files when one of them has changed, or on `hangup`, and tells `reloaded` whether that has failed. Never ends.
+    pub async fn follow(self: Arc<Self>, mut hangup: tokio::signal::unix::Signal, reloaded: impl Fn(bool)) {
         let mut seen = self.marks();
         loop {
             tokio::select! {
@@ -98,7 +99,9 @@ impl LiveTls {
                 () = tokio::time::sleep(Duration::from_millis(LOOK_MS)) => if self.marks() == seen { continue },
             }
             seen = self.marks();
-            match self.reload() {
+            let read = self.reload();
+            reloaded(read.is_err());
+            match read {
                 Ok(()) => tracing::info!("certificates were read again"),
                 Err(e) => tracing::error!(
                     error = %e,

@@ -70,7 +70,7 @@ use claviger_core::policy::{Action, Caller, Cluster, Operation, Permit, Rule, Se
 use claviger_env::{runtime, watch};
 use claviger_ledger::{Ledger, LedgerView, Revision, Unavailable};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 /// An answer is discarded if its read index round began longer ago than this, and a new round is made. So after a key is disabled, a
@@ -120,6 +120,8 @@ pub struct Service {
     pub(crate) clocks_asked: tokio::sync::Mutex<Option<Duration>>,
     /// True once the node stops: streams accept no more input.
     pub(crate) stopping: watch::Sender<bool>,
+    /// True while the newest certificate files are not those in use.
+    pub(crate) reload_failed: AtomicBool,
 }
 
 /// A view of the records that is as fresh as requested, and the opened keys, for the computation of one answer.

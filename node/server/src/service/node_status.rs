@@ -114,6 +114,7 @@ impl Service {
             revision: status.revision.sequence,
             version: self.config.version.into(),
             commit: self.config.commit.into(),
+            reload_failed: self.reload_failed.load(std::sync::atomic::Ordering::Relaxed),
             pid: self.config.process,
             links: status.links,
             last_log_term: end.map_or(0, |end| end.term),

@@ -79,6 +79,7 @@ fn node_out(node: NodeView) -> v1::NodeStatus {
         revision: said.revision,
         version: said.version,
         commit: said.commit,
+        reload_failed: said.reload_failed,
         pid: said.pid,
         wanted: node.line.as_ref().map_or(v1::MemberRole::Unspecified, |line| role_out(line.role)).into(),
         seated: node.votes.is_some(),
