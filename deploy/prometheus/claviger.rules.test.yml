@@ -555,7 +555,17 @@ tests:
       - { series: 'claviger_tls_certificate_expiry_seconds{job="claviger", cluster="acme", instance="node-3", certificate="tls.clients"}', values: "1209960-60x20" }
       - { series: 'claviger_tls_last_reload_successful{job="claviger", cluster="acme", instance="node-1"}', values: "1+0x20" }
       - { series: 'claviger_tls_last_reload_successful{job="claviger", cluster="acme", instance="node-2"}', values: "1+0x3 0+0x16" }
+      - { series: 'claviger_handshakes_expiring_total{job="claviger", cluster="acme", instance="node-1", listener="kmip"}', values: "0+0x7 1+0x12" }
+      - { series: 'claviger_handshakes_expiring_total{job="claviger", cluster="acme", instance="node-1", listener="peers"}', values: "0+1x20" }
     promql_expr_test:
+      - expr: ALERTS{alertname="ClavigerCallerCertificateExpiring"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertname="ClavigerCallerCertificateExpiring"}
+        eval_time: 20m
+        exp_samples:
+          - labels: ALERTS{alertname="ClavigerCallerCertificateExpiring", alertstate="firing", severity="warning", job="claviger", cluster="acme"}
+            value: 1
       - expr: ALERTS{alertname="ClavigerCertificateNotRead", alertstate="firing"}
         eval_time: 5m
         exp_samples:
@@ -574,7 +584,7 @@ tests:
             exp_annotations:
               summary: "The certificate tls.peers of Claviger node node-1 expires in 13d 0h 0m 0s"
               description: >-
-                Renew it with your own authority, or with `claviger cert issue` and --key, so that a peer certificate keeps the node's
+                Renew it with your own authority, or with `claviger cert renew`. A peer certificate must keep the node's
                 identity key. The node reads the new file within five seconds; `claviger cert show` describes a file. A name that ends
                 in .ca is an authority: add the new authority beside the old one in that file, on all nodes and callers, before you use
                 any certificate that it issued.
@@ -586,5 +596,5 @@ tests:
               summary: "The certificate tls.peers of Claviger node node-2 has 1d 0h 0m 0s left"
               description: >-
                 Callers reject the node once tls.clients expires, and peers reject it once tls.peers expires. A node with an expired
-                certificate cannot restart. Renew it now: `claviger cert issue` with --key; `claviger cert show` describes a file. If
+                certificate cannot restart. Renew it now: `claviger cert renew`; `claviger cert show` describes a file. If
                 the file is already new, the node could not read it: `journalctl -u clavigerd` says why.

@@ -441,7 +441,7 @@ groups:
         annotations:
           summary: "The certificate {{ $labels.certificate }} of Claviger node {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: >-
-            Renew it with your own authority, or with `claviger cert issue` and --key, so that a peer certificate keeps the node's
+            Renew it with your own authority, or with `claviger cert renew`. A peer certificate must keep the node's
             identity key. The node reads the new file within five seconds; `claviger cert show` describes a file. A name that ends
             in .ca is an authority: add the new authority beside the old one in that file, on all nodes and callers, before you use
             any certificate that it issued.
@@ -453,8 +453,18 @@ groups:
           summary: "The certificate {{ $labels.certificate }} of Claviger node {{ $labels.instance }} has {{ $value | humanizeDuration }} left"
           description: >-
             Callers reject the node once tls.clients expires, and peers reject it once tls.peers expires. A node with an expired
-            certificate cannot restart. Renew it now: `claviger cert issue` with --key; `claviger cert show` describes a file. If
+            certificate cannot restart. Renew it now: `claviger cert renew`; `claviger cert show` describes a file. If
             the file is already new, the node could not read it: `journalctl -u clavigerd` says why.
+      - alert: ClavigerCallerCertificateExpiring
+        # A day, because many callers connect only once a day.
+        expr: sum by (job, cluster) (increase(claviger_handshakes_expiring_total{listener!="peers"}[25h])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A caller of Claviger has a certificate that expires soon"
+          description: >-
+            `journalctl -u clavigerd --grep 'expires soon'` on each node names the caller and the date. Its owner renews it with
+            `claviger cert renew`. The alert ends a day after the last handshake with such a certificate.
       - alert: ClavigerCertificateNotRead
         expr: claviger_tls_last_reload_successful == 0
         labels:

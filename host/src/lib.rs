@@ -3,6 +3,7 @@
 //!
 //! Must not contain: anything about keys of the cluster, or the network.
 
+pub mod expiry;
 pub mod home;
 pub mod pem_file;
 pub mod private_file;

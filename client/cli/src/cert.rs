@@ -14,6 +14,7 @@ use crate::random;
 use crate::x509::{self, Facts, PEM_BYTES_MAX};
 use clap::{Args, Subcommand, ValueEnum};
 use claviger_core::name::{Identity, IdentityKind, Segment};
+use claviger_host::expiry;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PKCS_ED25519, SanType, SerialNumber, SignatureAlgorithm,
@@ -21,6 +22,7 @@ use rcgen::{
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
@@ -435,6 +437,19 @@ fn reported(certificate: &Path, key: Option<&PathBuf>, der: &[u8]) -> Result<Rep
         text += &format!("private key  {} (mode 0600)\n", key.display());
     }
     Ok(Report::new(json, text + &as_text(&facts)))
+}
+
+/// Tells the user, once in a command, that their certificate is about to expire. The client reports an expired or unreadable one.
+pub fn warn_if_due(file: &Path) {
+    static WARNED: Once = Once::new();
+    let (Ok(chain), now) = (x509::read(file), clock::now().0) else { return };
+    let (from, until) = (chain[0].not_before, chain[0].not_after);
+    if now < until.0 && expiry::is_due(from.0, until.0, now) {
+        let file = file.display();
+        WARNED.call_once(|| {
+            output::warn(&format!("your certificate {file} expires at {until}; have it renewed: `claviger cert renew`"))
+        });
+    }
 }
 
 fn show(ask: &Show) -> Result<Report, Failure> {

@@ -120,6 +120,7 @@ impl Settings {
             cert: self.certificate()?,
             key: wanted(&self.key_file, "--tls-key", "CLAVIGER_KEY_FILE", "key_file")?,
         };
+        crate::cert::warn_if_due(&files.cert);
         let mut config = Config::new(endpoints, files);
         config.domain = self.domain.clone();
         config.deadline = self.deadline_ms.map(Duration::from_millis).or(usual).unwrap_or(config.deadline);

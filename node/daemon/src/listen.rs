@@ -7,7 +7,7 @@ use crate::{
     connection_limit::{ConnectionLimit, ConnectionPermit},
     evict_oldest::EvictOldest,
     in_flight::InFlight,
-    tls::Facts,
+    tls::{ExpiryWarnings, Facts, LiveTls, Port, ProvenChain},
     traffic::{Held, Traffic},
     write_coalescer::WriteCoalescer,
 };
@@ -38,7 +38,7 @@ use tonic::{
     transport::{Server, server::Connected},
 };
 
-/// Unless its certificate expires, a connection lives at least this long, in milliseconds: its caller learns why calls
+/// Unless its certificate expires or loses its authority, a connection lives at least this long, in milliseconds: its caller learns why calls
 /// are refused.
 const PARTING_MS: u64 = 5_000;
 pub const HANDSHAKE_MS_MAX: u64 = 5_000;
@@ -75,8 +75,9 @@ pub type Closes<I> = dyn Fn(&I) -> Option<&'static str> + Send + Sync;
 
 /// Settings of a listener. `I` is what gRPC handlers learn about the certificate of a connection.
 pub struct ListenerConfig<I> {
-    /// The TLS configuration for the next connection.
-    pub tls: Box<dyn Fn() -> Arc<ServerConfig> + Send + Sync>,
+    pub tls: Arc<LiveTls>,
+    /// Chooses the TLS configuration and the authorities.
+    pub port: Port,
     /// The protocol name that TLS must have negotiated (ALPN).
     pub protocol: &'static [u8],
     /// While this service is not healthy, connections are closed before their handshake.
@@ -125,9 +126,14 @@ where
     I: Clone + Send + Sync + Unpin + 'static,
 {
     let streams = listener_config.limits.streams_per_connection;
+    // No grace period: with one, tonic 0.14.9 never sends GOAWAY. Calls and streams under way go on.
+    let server = match listener_config.limits.connection_age_seconds {
+        0 => Server::builder(),
+        seconds => Server::builder().max_connection_age(Duration::from_secs(seconds)),
+    };
     let (come, accepting) = admitted(listener, listener_config, stop.clone());
     let incoming = ReceiverStream::new(come).map(Ok::<_, io::Error>);
-    let served = Server::builder()
+    let served = server
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(streams)
@@ -162,6 +168,7 @@ async fn accept<I: Send + 'static>(
     stop: Stop,
 ) {
     let places = ConnectionLimit::new(listener_config.limits.connections);
+    let warnings = Arc::new(ExpiryWarnings::default());
     let mut handshakes = EvictOldest::default();
     let mut stopped = std::pin::pin!(stopped(stop));
     loop {
@@ -171,7 +178,7 @@ async fn accept<I: Send + 'static>(
             () = handshakes.ended() => {}
             next = listener.accept() => match next {
                 Ok((stream, _)) => {
-                    let work = receive(stream, listener_config.clone(), places.clone(), guests.clone());
+                    let work = receive(stream, listener_config.clone(), places.clone(), warnings.clone(), guests.clone());
                     handshakes.begin(listener_config.limits.handshakes, work);
                 }
                 Err(e) if of_one_connection(&e) => {}
@@ -195,6 +202,7 @@ async fn receive<I>(
     stream: TcpStream,
     listener_config: Arc<ListenerConfig<I>>,
     places: Arc<ConnectionLimit>,
+    warnings: Arc<ExpiryWarnings>,
     guests: mpsc::Sender<Guest<I>>,
 ) {
     if let Some(service) = &listener_config.only_while_healthy
@@ -203,11 +211,16 @@ async fn receive<I>(
         return;
     }
     let (limit, handshake) = (Duration::from_millis(HANDSHAKE_MS_MAX), listener_config.traffic.handshake());
-    let Ok(Ok(stream)) = tokio::time::timeout(limit, shake(stream, (listener_config.tls)())).await else { return };
+    let (tls, port) = (&listener_config.tls, listener_config.port);
+    let generation = tls.generation();
+    let Ok(Ok(stream)) = tokio::time::timeout(limit, shake(stream, tls.now().server(port))).await else { return };
     if stream.get_ref().1.alpn_protocol().unwrap_or(NO_ALPN) != listener_config.protocol {
         return;
     }
     let Some((leaf, facts)) = proven(&stream) else { return };
+    if warnings.check(&facts, listener_config.clock.now()) {
+        listener_config.traffic.handshakes_expiring.inc();
+    }
     let place = match places.take(facts.key) {
         Ok(place) => place,
         Err(full) => {
@@ -217,7 +230,8 @@ async fn receive<I>(
             return;
         }
     };
-    if let Some(guest) = Guest::new(stream, listener_config, place, leaf, facts.expires_at) {
+    let chain = ProvenChain::new(stream.get_ref().1, tls.clone(), port, generation);
+    if let Some(guest) = Guest::new(stream, listener_config, place, (leaf, chain), facts.expires_at) {
         handshake.done();
         // The send fails only if gRPC has stopped.
         let _ = guests.send(guest).await;
@@ -255,11 +269,12 @@ fn name_mismatch(error: &io::Error) {
     once.call_once(|| tracing::warn!("a client could not connect: {advice}"));
 }
 
-/// A connection with a proven certificate. It ends when the certificate expires.
+/// A connection with a proven certificate. It ends when the certificate expires, or its authority is removed.
 pub struct Guest<I> {
     stream: TlsStream<TcpStream>,
     hold: WriteCoalescer,
     info: I,
+    chain: ProvenChain,
     expires_at: UnixMs,
     since: Instant,
     listener_config: Arc<ListenerConfig<I>>,
@@ -272,7 +287,7 @@ impl<I> Guest<I> {
         stream: TlsStream<TcpStream>,
         listener_config: Arc<ListenerConfig<I>>,
         place: ConnectionPermit,
-        leaf: Bytes,
+        (leaf, chain): (Bytes, ProvenChain),
         expires_at: UnixMs,
     ) -> Option<Guest<I>> {
         let info = (listener_config.admit)(leaf)?;
@@ -282,6 +297,7 @@ impl<I> Guest<I> {
             stream,
             hold: WriteCoalescer::default(),
             info,
+            chain,
             expires_at,
             since,
             listener_config,
@@ -298,6 +314,9 @@ impl<I> Guest<I> {
     fn over(&self) -> Option<&'static str> {
         if self.listener_config.clock.now() > self.expires_at {
             return Some("the certificate of this connection has expired");
+        }
+        if !self.chain.is_trusted() {
+            return Some("the authority of this connection's certificate is no longer trusted");
         }
         if self.since.elapsed() <= Duration::from_millis(PARTING_MS) {
             return None;

@@ -68,7 +68,8 @@ fn house(handshakes: usize, connections: usize) -> House {
     let limits = Limits { handshakes, connections, ..config.limits };
     let (clock, traffic) = (Arc::new(MachineClock), Traffic::default());
     let listener_config = ListenerConfig {
-        tls: Box::new(move || tls.clients()),
+        tls,
+        port: Port::Clients,
         protocol: HTTP2,
         only_while_healthy: None,
         admit: Box::new(Some),
@@ -267,7 +268,8 @@ async fn refuses_a_connection_whose_certificate_has_expired_since() {
     let clock = Arc::new(Set(MachineClock.now().0.into()));
     let limits = config.limits;
     let listener_config = ListenerConfig {
-        tls: Box::new(move || tls.clients()),
+        tls,
+        port: Port::Clients,
         protocol: HTTP2,
         only_while_healthy: None,
         admit: Box::new(Some),
@@ -299,7 +301,8 @@ async fn the_connection_of_who_has_left_is_closed_when_they_were_told() {
     let member = Arc::new(AtomicBool::new(true));
     let still = member.clone();
     let listener_config = ListenerConfig {
-        tls: Box::new(move || tls.clients()),
+        tls,
+        port: Port::Clients,
         protocol: HTTP2,
         only_while_healthy: None,
         admit: Box::new(Some),

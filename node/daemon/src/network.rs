@@ -4,7 +4,7 @@
 
 use crate::{
     line::{self, Incoming},
-    tls::{Facts, LiveTls, peer_certificate},
+    tls::{Facts, LiveTls, Port, ProvenChain, peer_certificate},
 };
 use bytes::{Bytes, BytesMut};
 use claviger_core::time::UnixMs;
@@ -133,6 +133,7 @@ impl Lines {
     }
 
     async fn connect(&self, to: &str) -> io::Result<Wire> {
+        let generation = self.tls.generation();
         let credentials = self.tls.now();
         let stream = TcpStream::connect(to).await?;
         stream.set_nodelay(true)?;
@@ -146,7 +147,8 @@ impl Lines {
         let leaf = leaf.ok_or_else(|| io::Error::other("the peer showed no certificate"))?;
         let from = peer_certificate(leaf, &credentials.domain).map_err(io::Error::other)?;
         let expires_at = Facts::of(leaf).map_or(UnixMs(0), |f| f.expires_at);
-        Ok(Wire::over(stream, from, expires_at))
+        let chain = ProvenChain::new(stream.get_ref().1, self.tls.clone(), Port::Peers, generation);
+        Ok(Wire::over(stream, from, chain, expires_at))
     }
 }
 
@@ -155,19 +157,20 @@ impl Lines {
 struct Wire {
     asks: mpsc::Sender<Asked>,
     from: PeerCertificate,
+    chain: Arc<ProvenChain>,
     expires_at: UnixMs,
 }
 
 impl Wire {
     /// Starts the connection's task. It ends with the connection, or when all senders are dropped.
-    fn over(stream: TlsStream<TcpStream>, from: PeerCertificate, expires_at: UnixMs) -> Wire {
+    fn over(stream: TlsStream<TcpStream>, from: PeerCertificate, chain: ProvenChain, expires_at: UnixMs) -> Wire {
         let (asks, asked) = mpsc::channel(line::WAITING_MAX);
         tokio::spawn(Asking::begin().run(stream, asked, asks.downgrade()));
-        Wire { asks, from, expires_at }
+        Wire { asks, from, chain: Arc::new(chain), expires_at }
     }
 
     fn stands(&self, now: UnixMs) -> bool {
-        !self.asks.is_closed() && now <= self.expires_at
+        !self.asks.is_closed() && now <= self.expires_at && self.chain.is_trusted()
     }
 
     async fn ask(self, frame: Frame, deadline: Duration) -> Result<Answer, CallFailed> {

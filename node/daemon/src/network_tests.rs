@@ -125,7 +125,8 @@ fn serving_as(side: &Side, node: SharedListener, traffic: Traffic) -> (SocketAdd
     let (tls, domain) = (side.tls.clone(), side.tls.now().domain.clone());
     let limits = Limits { handshakes: 8, connections: 8, streams_per_connection: 64, ..Limits::default() };
     let listener_config = ListenerConfig {
-        tls: Box::new(move || tls.peers()),
+        tls,
+        port: Port::Peers,
         protocol: line::PROTOCOL,
         only_while_healthy: None,
         admit: Box::new(move |leaf| peer_certificate(&leaf, &domain).ok()),

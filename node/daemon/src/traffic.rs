@@ -20,6 +20,8 @@ pub struct Traffic {
     pub connections_refused: Counter,
     /// Failed handshakes: certificate refused, timeout, or evicted by newer ones.
     pub handshakes_failed: Counter,
+    /// Handshakes with a certificate that is due for renewal.
+    pub handshakes_expiring: Counter,
     /// Requests that were not answered completely yet.
     pub requests: Gauge,
     /// Requests that were refused because there were too many. The caller can repeat them.
@@ -34,6 +36,8 @@ impl Traffic {
         let connections_refused = family(r, "connections_refused", help);
         let help = "Failed TLS handshakes: certificate not accepted, too slow, or displaced by newer ones";
         let handshakes_failed = family(r, "handshakes_failed", help);
+        let help = "TLS handshakes with a certificate in the last sixth of its life";
+        let handshakes_expiring = family(r, "handshakes_expiring", help);
         let requests = family(r, "requests_in_flight", "Requests that are not answered completely yet");
         let help = "Requests that were refused and can be repeated, because of limits.requests_in_flight";
         let requests_turned_away = family(r, "requests_turned_away", help);
@@ -41,6 +45,7 @@ impl Traffic {
             connections: connections.get_or_create_owned(&Listener { listener }),
             connections_refused: connections_refused.get_or_create_owned(&Listener { listener }),
             handshakes_failed: handshakes_failed.get_or_create_owned(&Listener { listener }),
+            handshakes_expiring: handshakes_expiring.get_or_create_owned(&Listener { listener }),
             requests: requests.get_or_create_owned(&Listener { listener }),
             requests_turned_away: requests_turned_away.get_or_create_owned(&Listener { listener }),
         })

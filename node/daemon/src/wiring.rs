@@ -14,7 +14,7 @@ use crate::{
     peer,
     pin::{self, Pin},
     process_metrics, protocols, scrape,
-    tls::{self, LiveTls, peer_certificate},
+    tls::{self, LiveTls, Port, peer_certificate},
     traffic::Traffic,
 };
 use claviger_core::crypto::SigningKey;
@@ -275,7 +275,7 @@ impl Running {
         if let Some(socket) = sockets.kmip {
             tracing::info!(address = socket.local_addr().ok().map(display), "serving KMIP");
             let (tls, service) = (tls.clone(), node.service().clone());
-            let mut listener = for_callers(node, move || tls.now().kmip.clone(), (config.limits, of_kmip));
+            let mut listener = for_callers(node, tls, Port::Kmip, (config.limits, of_kmip));
             // A KMIP client tries its next server only when it cannot connect.
             listener.only_while_healthy = Some(service.clone());
             callers.push(tokio::spawn(protocols::serve(
@@ -289,7 +289,7 @@ impl Running {
         if let Some(socket) = sockets.transit {
             tracing::info!(address = socket.local_addr().ok().map(display), "serving Transit");
             let (tls, service) = (tls.clone(), node.service().clone());
-            let listener = for_callers(node, move || tls.now().transit.clone(), (config.limits, of_transit));
+            let listener = for_callers(node, tls, Port::Transit, (config.limits, of_transit));
             callers.push(tokio::spawn(protocols::serve(
                 socket,
                 listener,
@@ -346,7 +346,7 @@ fn callers(
     let listener_config = ListenerConfig {
         protocol: listen::HTTP2,
         more_follows: Box::new(move || answering.responses_pending()),
-        ..for_callers(node, move || tls.clients(), (limits, traffic))
+        ..for_callers(node, tls, Port::Clients, (limits, traffic))
     };
     tokio::spawn(listen::serve(listener, listener_config, routes, bound, stop))
 }
@@ -354,12 +354,14 @@ fn callers(
 /// What the listeners of all protocols for callers have in common.
 fn for_callers(
     node: &Arc<Node>,
-    tls: impl Fn() -> Arc<rustls::ServerConfig> + Send + Sync + 'static,
+    tls: Arc<LiveTls>,
+    port: Port,
     (limits, traffic): Bounds,
 ) -> ListenerConfig<Connection> {
     let roles = node.clone();
     ListenerConfig {
-        tls: Box::new(tls),
+        tls,
+        port,
         protocol: listen::NO_ALPN,
         only_while_healthy: None,
         admit: Box::new(|leaf| Some(Connection::of(Some(&leaf)))),
@@ -384,7 +386,8 @@ fn peers(
     let bound = InFlight::shared(PEER_REQUESTS_MAX, PEER_REQUESTS_OF_ONE_MAX, traffic.clone());
     let (tls, domain, members) = (tls.clone(), tls.now().domain.clone(), node.clone());
     let listener_config = ListenerConfig {
-        tls: Box::new(move || tls.peers()),
+        tls,
+        port: Port::Peers,
         protocol: line::PROTOCOL,
         only_while_healthy: None,
         admit: Box::new(move |leaf| peer_certificate(&leaf, &domain).ok()),

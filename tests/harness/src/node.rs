@@ -5,10 +5,11 @@ use crate::error::{About, HarnessError, Result};
 use crate::folder::Folder;
 use crate::pki::{Authority, Credentials};
 use crate::ports;
-use crate::process::{LOOK_EVERY, Process};
+use crate::process::{LOOK_EVERY, Process, kill};
 use crate::tool::{Tool, binary};
 use crate::wire::Line;
 use claviger_proto::v1::{GetSealStatusRequest, GetSealStatusResponse};
+use rustix::process::Signal;
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -150,6 +151,14 @@ impl Node {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         Ok(())
+    }
+
+    /// Makes it read its certificate files again, and waits until it has.
+    pub async fn reload(&self) -> Result<()> {
+        let text = "certificates were read again";
+        let before = self.log()?.matches(text).count();
+        kill(self.pid().about("not running")?, Signal::HUP)?;
+        self.comes_to_log(text, before + 1).await
     }
 
     /// Starts the process; does not wait for anything.

@@ -145,6 +145,8 @@ pub struct Limits {
     pub connections: usize,
     /// HTTP/2 streams of a caller's connection, or frames under way on a peer's.
     pub streams_per_connection: u32,
+    /// After this time a gRPC caller is told to connect again, and shows its current certificate; 0 for never.
+    pub connection_age_seconds: u64,
     /// Requests of callers under way in the node.
     pub requests_in_flight: usize,
     /// Threads that serve callers and peers; 0 for one on each processor.
@@ -180,6 +182,7 @@ impl Default for Limits {
             handshakes: 1_024,
             connections: 4_096,
             streams_per_connection: 1_024,
+            connection_age_seconds: 900,
             requests_in_flight: 4_096,
             threads: 0,
         }
@@ -447,7 +450,9 @@ fn limits(r: &mut Reader) -> Option<Limits> {
     let streams = count("streams_per_connection", usual.streams_per_connection as usize, 65_536);
     let requests = count("requests_in_flight", usual.requests_in_flight, 1_000_000);
     let threads = r.number("limits", "threads", Some(usual.threads as u64), 0..=1_024);
+    let age = r.number("limits", "connection_age_seconds", Some(usual.connection_age_seconds), 0..=31_536_000);
     Some(Limits {
+        connection_age_seconds: age?,
         handshakes: usize::try_from(handshakes?).ok()?,
         connections: usize::try_from(connections?).ok()?,
         streams_per_connection: u32::try_from(streams?).ok()?,

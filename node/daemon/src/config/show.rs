@@ -42,6 +42,7 @@ impl fmt::Display for Config {
         writeln!(f, "[audit]\nstrict = {}\nkeep_days = {}\n", self.strict_audit, self.audit_keep_days)?;
         writeln!(f, "[limits]\nhandshakes = {}\nconnections = {}", limits.handshakes, limits.connections)?;
         writeln!(f, "streams_per_connection = {}", limits.streams_per_connection)?;
+        writeln!(f, "connection_age_seconds = {}", limits.connection_age_seconds)?;
         writeln!(f, "requests_in_flight = {}\nthreads = {}\n", limits.requests_in_flight, limits.threads)?;
         let format = match log.format {
             LogFormat::Text => "text",

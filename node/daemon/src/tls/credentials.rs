@@ -26,6 +26,15 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use std::{path::Path, sync::Arc};
 
+/// A listener of the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Port {
+    Clients,
+    Kmip,
+    Transit,
+    Peers,
+}
+
 /// All TLS settings, from one reading of the files.
 pub struct Credentials {
     /// For the callers' listener.
@@ -42,6 +51,8 @@ pub struct Credentials {
     pub domain: Segment,
     /// When each certificate expires, by its place in the configuration. For authorities: when the first one expires.
     pub expiries: [(&'static str, UnixMs); 4],
+    callers_verifier: Arc<dyn ClientCertVerifier>,
+    peers_verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl Credentials {
@@ -77,12 +88,33 @@ impl Credentials {
             clients: for_callers(listen::HTTP2, false)?,
             kmip: for_callers(listen::NO_ALPN, config.protocols.kmip_tls12)?,
             transit: for_callers(listen::NO_ALPN, false)?,
-            peers: peers.clone().server(&config.tls_peers, &provider, strange_nodes, line::PROTOCOL, false)?,
+            peers: peers.clone().server(&config.tls_peers, &provider, strange_nodes.clone(), line::PROTOCOL, false)?,
             dial: peers.dial(&config.tls_peers, &provider, nodes)?,
             identity,
             domain,
             expiries,
+            callers_verifier: callers.clone(),
+            peers_verifier: strange_nodes,
         })
+    }
+
+    /// For the next handshake at a listener.
+    pub fn server(&self, port: Port) -> Arc<ServerConfig> {
+        Arc::clone(match port {
+            Port::Clients => &self.clients,
+            Port::Kmip => &self.kmip,
+            Port::Transit => &self.transit,
+            Port::Peers => &self.peers,
+        })
+    }
+
+    /// True if a handshake at this listener would accept the chain, which begins with the leaf.
+    pub(super) fn accepts(&self, port: Port, chain: &[CertificateDer<'_>]) -> bool {
+        let verifier = match port {
+            Port::Clients | Port::Kmip | Port::Transit => &self.callers_verifier,
+            Port::Peers => &self.peers_verifier,
+        };
+        chain.split_first().is_some_and(|(leaf, rest)| verifier.verify_client_cert(leaf, rest, UnixTime::now()).is_ok())
     }
 }
 

@@ -19,6 +19,7 @@ pub struct Facts {
     pub ed25519: Option<VerifyingKey>,
     /// SHA-256 of its key, of any kind: the SubjectPublicKeyInfo in DER (RFC 5280 §4.1.2.7).
     pub key: Digest,
+    pub valid_from: UnixMs,
     pub expires_at: UnixMs,
 }
 
@@ -33,10 +34,12 @@ impl Facts {
             _ => None,
         };
         let expires_at = u64::try_from(cert.validity().not_after.timestamp()).unwrap_or(0);
+        let valid_from = u64::try_from(cert.validity().not_before.timestamp()).unwrap_or(0);
         rest.is_empty().then(|| Facts {
             uris: names.iter().filter_map(uri).collect(),
             ed25519: ed25519(&cert),
             key: sha256(&[cert.public_key().raw]),
+            valid_from: UnixMs(valid_from.saturating_mul(1_000)),
             expires_at: UnixMs(expires_at.saturating_mul(1_000)),
         })
     }

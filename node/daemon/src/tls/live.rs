@@ -5,14 +5,16 @@ use crate::config::Config;
 use arc_swap::ArcSwap;
 use claviger_core::time::UnixMs;
 use claviger_env::clock::Clock;
-use rustls::ServerConfig;
 use std::{
     fs,
     os::unix::fs::MetadataExt,
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
     },
     time::Duration,
 };
@@ -22,6 +24,7 @@ const LOOK_MS: u64 = 5_000;
 
 pub struct LiveTls {
     current: ArcSwap<Credentials>,
+    generation: AtomicU64,
     config: Config,
     clock: Arc<dyn Clock>,
     reload_failures: AtomicU64,
@@ -37,21 +40,16 @@ impl LiveTls {
         let first = Credentials::load(config, clock.now())?;
         let (reload_failures, reload_failed) = (AtomicU64::new(0), AtomicBool::new(false));
         let (current, config) = (ArcSwap::from_pointee(first), config.clone());
-        Ok(Arc::new(LiveTls { current, config, clock, reload_failures, reload_failed }))
+        Ok(Arc::new(LiveTls { current, generation: AtomicU64::new(0), config, clock, reload_failures, reload_failed }))
     }
 
     pub fn now(&self) -> Arc<Credentials> {
         self.current.load_full()
     }
 
-    /// For the next connection of a caller.
-    pub fn clients(&self) -> Arc<ServerConfig> {
-        self.current.load().clients.clone()
-    }
-
-    /// For the next connection of a peer.
-    pub fn peers(&self) -> Arc<ServerConfig> {
-        self.current.load().peers.clone()
+    /// How often the credentials were replaced. Read it before [`LiveTls::now`]: those are then at least as new.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Acquire)
     }
 
     /// Seconds until each certificate expires, by its place in the configuration; negative afterwards.
@@ -86,6 +84,7 @@ impl LiveTls {
             return Err(FileMistake { file: self.config.tls_peers.cert.clone(), what });
         }
         self.current.store(Arc::new(next));
+        self.generation.fetch_add(1, Release);
         Ok(())
     }
 

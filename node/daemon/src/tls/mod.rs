@@ -3,9 +3,11 @@
 //! Sessions are never resumed: a resumed session would skip the check of the certificate.
 
 mod credentials;
+mod expiry_warnings;
 mod facts;
 mod files;
 mod live;
+mod proven_chain;
 mod refusals;
 mod verifier;
 
@@ -14,8 +16,10 @@ pub(crate) mod forge;
 #[cfg(test)]
 mod tests;
 
-pub use credentials::{Credentials, identity_seed};
+pub use credentials::{Credentials, Port, identity_seed};
+pub use expiry_warnings::ExpiryWarnings;
 pub use facts::Facts;
 pub use files::{FileMistake, pin, static_slot, ticket};
 pub use live::LiveTls;
+pub use proven_chain::ProvenChain;
 pub use verifier::peer_certificate;

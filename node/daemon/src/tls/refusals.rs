@@ -1,9 +1,10 @@
-//! Logs certificates that this node has refused, each issuer once: an operator finds the missing authority, and a
-//! stranger cannot fill the log.
+//! Logs certificates that this node has refused, each issuer and each expired owner once: an operator finds the
+//! missing authority or the late caller, and a stranger cannot fill the log.
 
+use super::Facts;
 use parking_lot::Mutex;
 use rustls::{
-    DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
     client::danger::HandshakeSignatureValid,
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
@@ -28,15 +29,21 @@ impl TellsRefusals {
         Arc::new(TellsRefusals { verifier, section, told: Mutex::default() })
     }
 
-    /// Issuer and reason, if this issuer was not logged yet.
+    /// Issuer and URIs of a refused certificate, unless it was logged for this cause. Certificates of an unknown issuer count as
+    /// one, since a stranger can make any number of them.
     fn news(&self, der: &[u8], why: &Error) -> Option<(String, String)> {
         let (_, cert) = X509Certificate::from_der(der).ok()?;
-        let (issuer, why) = (cert.issuer().to_string(), why.to_string());
+        let (issuer, uri) =
+            (cert.issuer().to_string(), Facts::of(der).map(|facts| facts.uris.join(" ")).unwrap_or_default());
+        let owner = if has_expired(why) { uri.as_str() } else { "" };
         let mut told = self.told.lock();
-        // Only the issuer counts: the reason contains the time, so it always differs.
-        let is_new = told.len() < TOLD_MAX && told.insert(issuer.clone());
-        is_new.then_some((issuer, why))
+        let is_new = told.len() < TOLD_MAX && told.insert(format!("{issuer} {owner}"));
+        is_new.then_some((issuer, uri))
     }
+}
+
+fn has_expired(why: &Error) -> bool {
+    matches!(why, Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }))
 }
 
 impl ClientCertVerifier for TellsRefusals {
@@ -59,14 +66,16 @@ impl ClientCertVerifier for TellsRefusals {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.verifier.verify_client_cert(end_entity, intermediates, now);
-        if let Some((issuer, why)) = verified.as_ref().err().and_then(|why| self.news(end_entity, why)) {
-            // Quoted, because a stranger chose the name.
-            tracing::warn!(
-                ?issuer,
-                why,
-                "refused a certificate of this issuer; `ca` under [{}] names the authorities that are accepted",
-                self.section
-            );
+        if let Err(why) = &verified
+            && let Some((issuer, uri)) = self.news(end_entity, why)
+        {
+            // Quoted, because a stranger chose the names.
+            if has_expired(why) {
+                tracing::warn!(?uri, ?issuer, %why, "refused a certificate that has expired; `claviger cert renew` renews it");
+            } else {
+                let section = self.section;
+                tracing::warn!(?uri, ?issuer, %why, "refused a certificate of this issuer; `ca` under [{section}] names the authorities that are accepted");
+            }
         }
         verified
     }

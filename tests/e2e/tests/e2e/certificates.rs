@@ -1,11 +1,15 @@
 //! Certificates of running nodes and their callers: replaced by a slip, of an authority that is removed, and close to their end.
 
 use claviger_harness::cluster::{Cluster, SETTLED_WITHIN};
-use claviger_harness::pki::{path, uri};
+use claviger_harness::metrics::metric;
+use claviger_harness::pki::{Authority, path, uri};
 use claviger_harness::stage::{WITNESS, alone, create, valid_calls};
 use claviger_harness::tool::binary;
+use claviger_harness::{attempts, forge, load};
+use claviger_proto::v1::EncryptRequest;
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 #[test]
 fn a_replaced_key_is_named_while_the_node_runs_and_the_old_key_brings_it_back() {
@@ -44,5 +48,116 @@ fn a_replaced_key_is_named_while_the_node_runs_and_the_old_key_brings_it_back() 
         cluster.restart(1).await.unwrap();
         cluster.open().await.unwrap();
         valid_calls(&cluster).await.unwrap();
+    });
+}
+
+#[test]
+fn open_connections_of_a_removed_authority_end_and_others_go_on() {
+    alone(async {
+        let cluster = Cluster::start_open(1, "removed-authority").await.unwrap();
+        create(&cluster, WITNESS).await.unwrap();
+        let other = Authority::create(&cluster.tool(&cluster.operator), cluster.folder.join("ca-other")).unwrap();
+        let (trusted, node) = (cluster.callers.cert(), cluster.node(1).unwrap());
+        let ours = fs::read(&trusted).unwrap();
+        fs::write(&trusted, [ours.clone(), fs::read(other.cert()).unwrap()].concat()).unwrap();
+        node.reload().await.unwrap();
+        let leaving = cluster.line(1, &other.issue("service", "billing").unwrap()).await.unwrap();
+        let staying = cluster.line(1, &cluster.service).await.unwrap();
+        let ask = EncryptRequest { name: WITNESS.into(), ..Default::default() };
+        leaving.crypto().encrypt(ask.clone()).await.unwrap();
+        staying.crypto().encrypt(ask.clone()).await.unwrap();
+
+        fs::write(&trusted, ours).unwrap();
+        node.reload().await.unwrap();
+        leaving.crypto().encrypt(ask.clone()).await.expect_err("its authority was removed");
+        staying.crypto().encrypt(ask).await.unwrap();
+    });
+}
+
+#[test]
+fn a_node_whose_authority_is_removed_is_no_longer_reached() {
+    alone(async {
+        let mut cluster = Cluster::prepare(3, "removed-peer-authority").unwrap();
+        let tool = cluster.tool(&cluster.operator);
+        let other = Authority::create(&tool, cluster.folder.join("ca-other")).unwrap();
+        let (trusted, both) = (cluster.peers.cert(), cluster.folder.join("both.crt"));
+        let ours = fs::read(&trusted).unwrap();
+        fs::write(&both, [ours.clone(), fs::read(other.cert()).unwrap()].concat()).unwrap();
+        fs::copy(&both, &trusted).unwrap();
+        cluster.nodes[2].settings.peers = (both, other.issue("node", "3").unwrap());
+        cluster.nodes[2].write_config().unwrap();
+        cluster.start_nodes().await.unwrap();
+        cluster.init().unwrap();
+        cluster.open().await.unwrap();
+        cluster.give_roles().await.unwrap();
+        create(&cluster, WITNESS).await.unwrap();
+        valid_calls(&cluster).await.unwrap();
+
+        fs::write(&trusted, ours).unwrap();
+        for node in &cluster.nodes[..2] {
+            node.reload().await.unwrap();
+        }
+        assert!(!cluster.status_at(1).await.unwrap().nodes[2].reachable, "node 1 still calls node 3");
+        assert!(!cluster.status_at(3).await.unwrap().nodes[0].reachable, "node 1 still answers node 3");
+    });
+}
+
+#[test]
+fn a_certificate_near_its_end_is_counted_logged_once_and_told_to_its_owner() {
+    alone(async {
+        let cluster = Cluster::start_open(1, "expiring").await.unwrap();
+        let counted =
+            || metric(&cluster, 1, "claviger_handshakes_expiring_total{listener=\"clients\"}").unwrap().unwrap();
+        assert_eq!(cluster.tool(&cluster.service).must(&["whoami"]).unwrap().stderr, "");
+        assert_eq!(counted(), 0.0);
+        let owner = uri("service", "billing");
+        let late = forge::near_its_end(&cluster.callers, &owner, cluster.folder.path(), "late").unwrap();
+        for _ in 0..2 {
+            let warning = cluster.tool(&late).must(&["whoami"]).unwrap().stderr;
+            assert_eq!(warning.matches("late.crt expires at ").count(), 1, "{warning}");
+        }
+        assert!(counted() >= 2.0);
+        cluster.node(1).unwrap().comes_to_log("expires soon", 1).await.unwrap();
+        let log = cluster.node(1).unwrap().log().unwrap();
+        let lines: Vec<&str> = log.lines().filter(|line| line.contains("expires soon")).collect();
+        assert!(lines.len() == 1 && lines[0].contains(&owner), "{lines:?}");
+
+        let tool = cluster.tool(&late);
+        tool.must(&["cert", "renew", path(&late.cert), "--ca", path(&cluster.folder.join("ca-callers"))]).unwrap();
+        assert_eq!(tool.must(&["whoami"]).unwrap().stderr, "");
+    });
+}
+
+/// Only a new connection shows a certificate, so the counter of expiring ones counts the connections here.
+#[test]
+fn callers_connect_again_after_the_connection_age_and_lose_no_call() {
+    alone(async {
+        let age = [("CLAVIGERD_LIMITS_CONNECTION_AGE_SECONDS", "1")];
+        let cluster = Cluster::start_open_with(1, "connection-age", &age).await.unwrap();
+        create(&cluster, WITNESS).await.unwrap();
+        let late =
+            forge::near_its_end(&cluster.callers, &uri("service", "billing"), cluster.folder.path(), "late").unwrap();
+        let client = load::client(&cluster, &late).unwrap();
+        let mut stream = client.pipeline().await.unwrap();
+        let journal = |name: &str| cluster.folder.join(name);
+        let creator = load::client(&cluster, &cluster.administrator).unwrap();
+        let workers = [
+            load::keep_encrypting(client, WITNESS, &journal("encrypt")).unwrap(),
+            load::keep_creating(creator, "tenants/default/keys/made-", &journal("create")).unwrap(),
+        ];
+        let reconnected = async {
+            while metric(&cluster, 1, "claviger_handshakes_expiring_total{listener=\"clients\"}").unwrap().unwrap()
+                < 5.0
+            {
+                workers[0].more(50).await.unwrap();
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), reconnected).await.expect("the caller keeps its connection");
+        stream.asks.encrypt(1, WITNESS, b"on the first connection".to_vec(), &[]).await.unwrap();
+        stream.answers.next().await.unwrap().unwrap().outcome.unwrap();
+        for worker in workers {
+            let failed = attempts::read(&worker.stop().await.unwrap()).unwrap().into_iter().find(|attempt| !attempt.ok);
+            assert_eq!(failed.map(|attempt| attempt.why), None);
+        }
     });
 }

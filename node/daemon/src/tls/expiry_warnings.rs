@@ -1,0 +1,34 @@
+//! Notices certificates that connect shortly before they expire, and logs each owner once an hour.
+
+use super::Facts;
+use claviger_core::time::UnixMs;
+use claviger_host::expiry;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const LOG_EVERY: Duration = Duration::from_secs(3_600);
+/// Most lines of one listener in that time.
+const OWNERS_MAX: usize = 1_024;
+
+#[derive(Default)]
+pub struct ExpiryWarnings {
+    logged_at: Mutex<BTreeMap<String, Instant>>,
+}
+
+impl ExpiryWarnings {
+    /// True if this proven certificate is due for renewal.
+    pub fn check(&self, facts: &Facts, now: UnixMs) -> bool {
+        if !expiry::is_due(facts.valid_from.0, facts.expires_at.0, now.0) {
+            return false;
+        }
+        let (uri, mut logged_at) = (facts.uris.join(" "), self.logged_at.lock());
+        logged_at.retain(|_, at| at.elapsed() < LOG_EVERY);
+        if logged_at.len() < OWNERS_MAX && !logged_at.contains_key(&uri) {
+            tracing::warn!(?uri, expires_at = %facts.expires_at, "a certificate that connects expires soon; `claviger cert renew` renews it");
+            logged_at.insert(uri, Instant::now());
+        }
+        true
+    }
+}
