@@ -1,5 +1,6 @@
 //! The runbooks in `deploy/runbooks`: every block of code in them is run as it stands, in the order of its runbook.
 
+mod certificates;
 mod desk;
 
 use claviger_harness::ceremony::open_share;
@@ -409,7 +410,7 @@ fn a_restore_is_rehearsed_beside_the_cluster_which_goes_on() {
 fn every_runbook_is_in_the_list_and_followed_by_a_test() {
     let folder = format!("{}/../../deploy/runbooks", env!("CARGO_MANIFEST_DIR"));
     let list = std::fs::read_to_string(Path::new(&folder).join("README.md")).unwrap();
-    let here = include_str!("runbooks.rs");
+    let here = concat!(include_str!("runbooks.rs"), include_str!("runbooks/certificates.rs"));
     for entry in std::fs::read_dir(&folder).unwrap() {
         let file = entry.unwrap().file_name().into_string().unwrap();
         let name = file.trim_end_matches(".md");

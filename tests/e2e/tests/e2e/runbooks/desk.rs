@@ -77,7 +77,7 @@ impl Desk {
         let custodian = |name: &str| cluster.custodians.iter().find(|c| c.name == name).map(|c| &c.credentials);
         let credentials = match who.split_once(' ') {
             None if who == "administrator" => Some(&cluster.administrator),
-            None if who == "operator" || who == "host" => Some(&cluster.operator),
+            None if ["operator", "host", "authority"].contains(&who) => Some(&cluster.operator),
             None if who == "service" => Some(&cluster.service),
             None if who == "auditor" => Some(&cluster.auditor),
             Some(("custodian", "anybody")) => Some(&cluster.custodians[0].credentials),
@@ -99,6 +99,7 @@ impl Desk {
                     Box::pin(self.follow(&block.code)).await;
                     self.all_are_open().await;
                 }
+                "authority" => self.changes_certificate_files(name, &block).await,
                 "host" => self.start_host(&block.code).await,
                 "host survivor" => self.start_again(&block.code).await,
                 "host hsm" => self.gives_each_node_an_hsm(&block.code).await,
@@ -115,6 +116,14 @@ impl Desk {
             if block.code.contains("operator refresh") {
                 self.reads_out_the_new_shares();
             }
+        }
+    }
+
+    /// The hosts of a test read the authority's own files, so nothing is copied.
+    async fn changes_certificate_files(&self, name: &str, block: &Block) {
+        self.run(name, block);
+        for node in &self.cluster.nodes {
+            node.reload().await.unwrap();
         }
     }
 
