@@ -61,6 +61,20 @@ impl Client {
             .await
     }
 
+    /// Gives a signing key a next version, whose public key can be published before a rotation lets it sign.
+    pub async fn prepare_key_version(&self, name: &str) -> Result<v1::PrepareKeyVersionResponse, Error> {
+        let ask = v1::PrepareKeyVersionRequest { name: name.into(), request_id: self.request_id(Default::default()) };
+        let send = |channel, ask| async move { KeysClient::new(channel).prepare_key_version(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// The public keys of the newest 16 versions that verify, the next one included, as a JWK Set.
+    pub async fn get_public_key_set(&self, name: &str) -> Result<v1::GetPublicKeySetResponse, Error> {
+        let ask = v1::GetPublicKeySetRequest { name: name.into(), read: self.fresh_enough(None) };
+        let send = |channel, ask| async move { KeysClient::new(channel).get_public_key_set(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
     /// The public key of a version, or of the primary one for 0, in PEM.
     pub async fn get_public_key(&self, name: &str, version: u32) -> Result<v1::GetPublicKeyResponse, Error> {
         let ask = v1::GetPublicKeyRequest { name: name.into(), version, read: self.fresh_enough(None) };

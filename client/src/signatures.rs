@@ -18,6 +18,13 @@ impl Client {
         self.call(Repeat::Always, ask, send).await
     }
 
+    /// As [`Client::sign_with`], with an older version than the primary one, or in the form of a JWT.
+    pub async fn sign_version(&self, mut ask: v1::SignVersionRequest) -> Result<v1::SignResponse, Error> {
+        ask.read = self.fresh_enough(ask.read);
+        let send = |channel, ask| async move { CryptoClient::new(channel).sign_version(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
     /// Succeeds only if `version`, or the primary one for 0, has made the signature. Else the reason is `bad_signature`.
     pub async fn verify(
         &self,

@@ -145,13 +145,18 @@ pub fn key_json(key: &v1::Key) -> Value {
     })
 }
 
+/// It is not the last one if a signing key has a next version.
+pub fn primary_version(key: &v1::Key) -> Option<&v1::KeyVersion> {
+    key.versions.iter().find(|version| version.number == key.primary_version)
+}
+
 pub fn key_row(key: &v1::Key) -> Vec<String> {
     let labels: Vec<String> = key.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let signs = Algorithm::from_number(key.algorithm).is_some_and(|known| known.check(Purpose::Sign).is_ok());
     let verb = if signs { "verifies" } else { "decrypts" };
     let versions = format!("{} ({verb} from {})", key.primary_version, key.min_decrypt_version);
     // A key whose primary version does not work must not look healthy.
-    let primary = key.versions.last().map(version_state).filter(|state| *state != "enabled");
+    let primary = primary_version(key).map(version_state).filter(|state| *state != "enabled");
     let state = primary.map_or(key_state(key.state).into(), |state| format!("version {} {state}", key.primary_version));
     vec![key.name.clone(), state, versions, time(key.update_time.as_ref()), algorithm(key.algorithm), labels.join(" ")]
 }

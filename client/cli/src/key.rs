@@ -2,6 +2,7 @@
 
 mod files;
 mod public;
+mod rotation;
 mod transfer;
 mod versions;
 
@@ -9,7 +10,7 @@ pub use files::der_or_raw;
 
 use crate::display::{KEY_HEAD, key_json, key_row};
 use crate::failure::Failure;
-use crate::output::{Report, table, warn};
+use crate::output::{Report, table};
 use crate::period;
 use crate::settings::Settings;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
@@ -44,11 +45,6 @@ Examples:
   claviger key update invoices --no-labels
   claviger key update invoices --rotate-every never --protected=false
   claviger key update invoices --min-decrypt-version 3 --expected-revision 118";
-const ROTATE_EXAMPLES: &str = "\
-Adds a version, which encrypts from now on. Ciphertexts of older versions can still be decrypted.
-
-Examples:
-  claviger key rotate invoices";
 const ENABLE_EXAMPLES: &str = "Examples:\n  claviger key enable invoices\n  claviger key enable invoices --version 2";
 const DISABLE_EXAMPLES: &str = "\
 When this command has ended, every node refuses to use the key.
@@ -76,8 +72,11 @@ pub enum Verb {
     #[command(after_help = UPDATE_EXAMPLES)]
     Update(Update),
     /// Add a version and encrypt with it from now on.
-    #[command(after_help = ROTATE_EXAMPLES)]
+    #[command(after_help = rotation::ROTATE_EXAMPLES)]
     Rotate(Named),
+    /// Give a signing key a next version, to publish before it signs.
+    #[command(after_help = rotation::PREPARE_EXAMPLES)]
+    Prepare(Named),
     /// Enable a disabled key, or one version.
     #[command(after_help = ENABLE_EXAMPLES)]
     Enable(versions::Switch),
@@ -121,7 +120,7 @@ pub struct Create {
     /// What the key does, and how.
     #[arg(long, short, value_name = "ALGORITHM", default_value = "aes_256_gcm", ignore_case = true, value_parser = algorithms())]
     algorithm: Algorithm,
-    /// Add a version this often, or `never`; only for AES keys [default: as the tenant says].
+    /// Add a version this often, or `never`; only for AES keys; for signing keys see `key prepare` [default: as the tenant says].
     #[arg(long, value_name = "DAYS", value_parser = period::parse_or_never)]
     rotate_every: Option<Duration>,
     /// How long `key destroy` can be taken back; cannot be changed later [default: as the tenant says, else 30].
@@ -220,11 +219,8 @@ pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
         }
         Verb::List(ask) => list(ask, settings).await,
         Verb::Update(ask) => update(ask, settings).await,
-        Verb::Rotate(ask) => {
-            let answer = settings.patient_client()?.rotate_key(&full(&ask, settings)?).await?;
-            answer.key.as_ref().and_then(fills_up).into_iter().for_each(|line| warn(&line));
-            shown(answer.key, answer.revision)
-        }
+        Verb::Rotate(ask) => rotation::rotate(&ask, settings).await,
+        Verb::Prepare(ask) => rotation::prepare(&ask, settings).await,
         Verb::Enable(ask) => versions::enable(ask, settings).await,
         Verb::Disable(ask) => versions::disable(ask, settings).await,
         Verb::Destroy(ask) => versions::destroy(ask, settings).await,

@@ -7,11 +7,12 @@ use crate::key::{algorithm_of, der_or_raw};
 use crate::output::Report;
 use crate::settings::Settings;
 use crate::stream::Source;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use claviger_client::{Client, v1};
-use claviger_core::algorithm::Purpose;
+use claviger_core::algorithm::{Algorithm, Purpose};
+use claviger_core::crypto::jose;
 use claviger_core::crypto::private::{DATA_BYTES_MAX, VALUE_BYTES_MAX};
-use data_encoding::BASE64;
+use data_encoding::{BASE64, BASE64URL_NOPAD};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -20,6 +21,8 @@ With ECDSA and RSA keys the file can have any size, and stays on this machine. E
 
 Examples:
   claviger sign --key releases app.tar -o app.sig
+  claviger sign --key firmware --version 1 image -o image.sig
+  claviger sign --key tokens --version 3 --format jws header.payload
   claviger sign --key releases app.tar --output json";
 pub const VERIFY_EXAMPLES: &str = "\
 Ends with 0 only if the signature is good.
@@ -47,12 +50,27 @@ struct Signable {
 
 /// What to sign.
 #[derive(Args)]
+#[command(disable_version_flag = true)]
 pub struct Sign {
     #[command(flatten)]
     data: Signable,
     /// Write the signature to this file, as `openssl` reads it; without one, it is printed in Base64.
     #[arg(long, short, value_name = "FILE")]
     out: Option<PathBuf>,
+    /// The version that signs, from the lowest that verifies to the primary one [default: the primary one].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    version: Option<u32>,
+    /// The form of the signature.
+    #[arg(long, value_name = "FORMAT", default_value = "der")]
+    format: SignatureFormat,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum SignatureFormat {
+    /// As `openssl` reads it.
+    Der,
+    /// As in a JWT, in Base64url.
+    Jws,
 }
 
 /// What to verify.
@@ -61,7 +79,7 @@ pub struct Sign {
 pub struct Verify {
     #[command(flatten)]
     data: Signable,
-    /// The file with the signature, as bytes or in Base64.
+    /// The file with the signature, in DER or as in a JWT: as bytes, in Base64 or in Base64url.
     #[arg(long, short, value_name = "FILE")]
     signature: PathBuf,
     /// The version that signed [default: the primary one].
@@ -86,7 +104,7 @@ pub struct Decapsulate {
 
 impl Signable {
     /// With the digest of the data where the algorithm allows that, else with the data.
-    async fn request(&self, client: &Client, settings: &Settings) -> Result<v1::SignRequest, Failure> {
+    async fn request(&self, client: &Client, settings: &Settings) -> Result<(v1::SignRequest, Algorithm), Failure> {
         let (name, mut source) = (settings.key_or_default(self.key.as_deref())?, Source::open(self.file.as_deref())?);
         let algorithm = algorithm_of(client, &name).await?;
         algorithm.check(Purpose::Sign).map_err(|why| Failure::new(format!("{name}: {why}")))?;
@@ -100,14 +118,17 @@ impl Signable {
                 ));
                 return Err(long.next("sign the output of `sha256sum FILE`, or use an ECDSA or RSA key"));
             }
-            return Ok(v1::SignRequest { name, data: Some(piece.to_vec().into()), ..Default::default() });
+            return Ok((v1::SignRequest { name, data: Some(piece.to_vec().into()), ..Default::default() }, algorithm));
         };
         let mut digest = hash.begin();
         while !piece.is_empty() {
             digest.update(&piece);
             piece = source.head(1 << 20).await?;
         }
-        Ok(v1::SignRequest { name, digest: Some(digest.finish().as_ref().to_vec().into()), ..Default::default() })
+        Ok((
+            v1::SignRequest { name, digest: Some(digest.finish().as_ref().to_vec().into()), ..Default::default() },
+            algorithm,
+        ))
     }
 }
 
@@ -125,11 +146,23 @@ pub async fn sign(ask: Sign, settings: &Settings) -> Result<Report, Failure> {
         Some(_) => {}
     }
     let client = settings.client()?;
-    let signed = client.sign_with(ask.data.request(&client, settings).await?).await?;
-    let text = BASE64.encode(&signed.signature);
+    let (request, _) = ask.data.request(&client, settings).await?;
+    let (format, encoding) = match ask.format {
+        SignatureFormat::Der => (v1::SignatureFormat::Der, BASE64),
+        SignatureFormat::Jws => (v1::SignatureFormat::Jws, BASE64URL_NOPAD),
+    };
+    // Nodes of 0.2.0 have only `Sign`.
+    let signed = if ask.version.is_none() && ask.format == SignatureFormat::Der {
+        client.sign_with(request).await?
+    } else {
+        let (v1::SignRequest { name, data, digest, read }, version) = (request, ask.version.unwrap_or(0));
+        client.sign_version(v1::SignVersionRequest { name, data, digest, version, format: format.into(), read }).await?
+    };
+    let text = encoding.encode(&signed.signature);
     let json = json!({ "signature": text, "version": signed.version, "revision": signed.revision });
     let Some(out) = out else { return Ok(Report::new(json, text)) };
-    files::replace(out, &signed.signature, Readers::Anyone)?;
+    let written = if ask.format == SignatureFormat::Jws { text.as_bytes() } else { &signed.signature[..] };
+    files::replace(out, written, Readers::Anyone)?;
     Ok(Report::new(json, format!("{} holds the signature of version {}", out.display(), signed.version)))
 }
 
@@ -138,9 +171,10 @@ pub async fn verify(ask: Verify, settings: &Settings) -> Result<Report, Failure>
     // 32 or more random bytes practically never look like Base64.
     let mut text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).to_vec();
     text.retain(|byte| !byte.is_ascii_whitespace());
-    let signature = BASE64.decode(&text).unwrap_or_else(|_| bytes.to_vec()).into();
+    let signature = BASE64.decode(&text).or_else(|_| BASE64URL_NOPAD.decode(&text)).unwrap_or_else(|_| bytes.to_vec());
     let client = settings.client()?;
-    let v1::SignRequest { name, data, digest, read } = ask.data.request(&client, settings).await?;
+    let (v1::SignRequest { name, data, digest, read }, algorithm) = ask.data.request(&client, settings).await?;
+    let signature = jose::signature_from_jws(algorithm, &signature).unwrap_or(signature).into();
     let good = client
         .verify_with(v1::VerifyRequest { name, data, digest, signature, version: ask.version.unwrap_or(0), read })
         .await?;

@@ -21,8 +21,10 @@ impl FeatureLevel {
     pub const OBJECTS: FeatureLevel = FeatureLevel(5);
     /// The security keys of administrators.
     pub const SECURITY_KEYS: FeatureLevel = FeatureLevel(6);
+    /// Signing keys with a version above the primary one.
+    pub const NEXT_VERSIONS: FeatureLevel = FeatureLevel(7);
     /// The highest level that this release reads.
-    pub const SUPPORTED: FeatureLevel = FeatureLevel(6);
+    pub const SUPPORTED: FeatureLevel = FeatureLevel(7);
 
     /// The record that holds the cluster's level.
     pub fn key() -> RecordKey {

@@ -104,6 +104,20 @@ impl KeyRecord {
         self.decrypting(self.primary)
     }
 
+    /// The version that the next rotation of a signing key makes primary. Verifiers can learn it before it signs.
+    pub fn next_version(&self) -> Option<&KeyVersion> {
+        self.versions.last().filter(|newest| newest.number > self.primary)
+    }
+
+    /// The version with this number, if it may sign: it verifies, and has been the primary one or is below that.
+    pub fn signing(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
+        let version = self.decrypting(number)?;
+        if number > self.primary {
+            return Err(InvalidRequest::Unmet("this version signs only after a rotation has made it the primary one"));
+        }
+        Ok(version)
+    }
+
     /// The version with this number, if it may decrypt and verify.
     ///
     /// # Errors

@@ -4,12 +4,12 @@
 use crate::service::{ReadOptions, Service};
 use claviger_core::audit::{AuditRecord, subject};
 use claviger_core::codec::Canonical;
-use claviger_core::decide::{self, TxnMetadata, VoterClocks};
+use claviger_core::decide::{self, NEEDS_RSA_KEY, TxnContext, TxnMetadata, VoterClocks};
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::key::{DAY_MS, KeyRecord};
 use claviger_core::mutation;
-use claviger_core::name::KeyName;
 use claviger_core::policy::{Operation, Unauthenticated};
+use claviger_core::secret::SecretBytes;
 use claviger_core::time::UnixMs;
 use claviger_core::txn::Txn;
 use claviger_env::{entropy, runtime};
@@ -79,7 +79,7 @@ impl Walk<'_> {
             Some(known) => known,
             None => *self.clocks.insert(self.service.voter_clocks().await.ok_or(UnavailableReason::NoQuorum)?),
         };
-        let rotation = Due { service: self.service, name: &key.name, destroys: None, clocks };
+        let rotation = Due { service: self.service, key, destroys: None, clocks };
         let due: Vec<u32> = key.due_for_destruction(clocks.earliest).map(|version| version.number).collect();
         for version in due {
             match self.destroys {
@@ -105,7 +105,7 @@ impl Walk<'_> {
 /// A rotation, or the destruction of one version.
 struct Due<'a> {
     service: &'a Arc<Service>,
-    name: &'a KeyName,
+    key: &'a KeyRecord,
     destroys: Option<u32>,
     clocks: VoterClocks,
 }
@@ -118,24 +118,32 @@ impl Due<'_> {
         }
         let operation = if self.destroys.is_some() { Operation::DestroyKeyVersion } else { Operation::RotateKey };
         let ctx = self.service.attempt(Err(Unauthenticated::NoCertificate), operation).optional();
-        ctx.about(self.name);
+        ctx.about(&self.key.name);
         ctx.changes(self.destroys.map(|number| subject::version(Some(number))).into_iter().collect());
         let intent = ctx.intent();
-        let Some(txn) = self.decide(&intent).await? else { return Ok(()) };
+        let decided = match self.decide(&intent, None).await {
+            Err(why) if why == NEEDS_RSA_KEY => {
+                let rsa_key =
+                    self.service.workers.generate_rsa(self.key.algorithm, self.service.config.request_wait).await?;
+                self.decide(&intent, Some(&rsa_key)).await
+            }
+            decided => decided,
+        };
+        let Some(txn) = decided? else { return Ok(()) };
         ctx.proposed(txn.id, &intent);
         let Some(accepted) = self.service.commit(txn).await.transpose() else { return Ok(()) };
         let outcome = accepted.map(|revision| ctx.reflects(revision));
         ctx.close(outcome).await.into_inner()
     }
 
-    async fn decide(&self, intent: &AuditRecord) -> Result<Option<Txn>, Error> {
+    async fn decide(&self, intent: &AuditRecord, rsa_key: Option<&SecretBytes>) -> Result<Option<Txn>, Error> {
         let (reading, env) = (self.service.reading(ReadOptions::default()).await?, &self.service.env);
-        let txn_ctx = reading.opened()?.txn_ctx(&reading.view, env.clock.now());
+        let txn_ctx = TxnContext { rsa_key, ..reading.opened()?.txn_ctx(&reading.view, env.clock.now()) };
         let (metadata, drbg) =
             (TxnMetadata { request: None, page: Some(intent.to_bytes()) }, &mut entropy::drbg(&*env.entropy));
         let decision = match self.destroys {
-            Some(number) => decide::destroy_due(&txn_ctx, (self.name, number), self.clocks, metadata, drbg)?,
-            None => decide::rotate_due(&txn_ctx, self.name, self.clocks, metadata, drbg)?,
+            Some(number) => decide::destroy_due(&txn_ctx, (&self.key.name, number), self.clocks, metadata, drbg)?,
+            None => decide::rotate_due(&txn_ctx, &self.key.name, self.clocks, metadata, drbg)?,
         };
         Ok(decision.map(|decision| decision.txn))
     }

@@ -373,6 +373,10 @@ impl crypto_server::Crypto for Fake {
     async fn sign(&self, _: Request<v1::SignRequest>) -> Reply<v1::SignResponse> {
         Err(Status::unimplemented(""))
     }
+
+    async fn sign_version(&self, _: Request<v1::SignVersionRequest>) -> Reply<v1::SignResponse> {
+        Err(Status::unimplemented(""))
+    }
     async fn verify(&self, _: Request<v1::VerifyRequest>) -> Reply<v1::VerifyResponse> {
         Err(Status::unimplemented(""))
     }
@@ -447,6 +451,17 @@ impl keys_server::Keys for Fake {
         Ok(Response::new(v1::RotateKeyResponse { key, revision }))
     }
     async fn get_public_key(&self, _: Request<v1::GetPublicKeyRequest>) -> Reply<v1::GetPublicKeyResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn prepare_key_version(
+        &self,
+        _: Request<v1::PrepareKeyVersionRequest>,
+    ) -> Reply<v1::PrepareKeyVersionResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_public_key_set(&self, _: Request<v1::GetPublicKeySetRequest>) -> Reply<v1::GetPublicKeySetResponse> {
         Err(Status::unimplemented(""))
     }
     async fn enable_key_version(&self, _: Request<v1::EnableKeyVersionRequest>) -> Reply<v1::EnableKeyVersionResponse> {

@@ -1,4 +1,4 @@
-//! `claviger key public`: the public key, as PEM or as a JSON Web Key.
+//! `claviger key public`: the public key, as PEM or as a JSON Web Key; or all that verify, as a key set.
 
 use super::{Named, full};
 use crate::display;
@@ -7,16 +7,16 @@ use crate::output::Report;
 use crate::settings::Settings;
 use clap::{Args, ValueEnum};
 use claviger_client::v1;
-use claviger_core::algorithm::{Algorithm, Curve, Family, Hash, RsaScheme};
-use data_encoding::BASE64URL_NOPAD;
+use claviger_core::algorithm::Algorithm;
+use claviger_core::crypto::jose;
+use claviger_core::name::KeyName;
 use serde_json::{Value, json};
-use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
-use x509_parser::public_key::PublicKey;
 
 pub const EXAMPLES: &str = "\
 Examples:
   claviger key public releases > releases.pem
-  claviger key public releases --version 1 --format jwk";
+  claviger key public releases --version 1 --format jwk
+  claviger key public tokens --format jwks > jwks.json";
 
 /// Which public key.
 #[derive(Args)]
@@ -32,20 +32,25 @@ pub struct Public {
     format: KeyFormat,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum KeyFormat {
     Pem,
     Jwk,
+    /// The newest 16 versions that verify, the next one included.
+    Jwks,
 }
 
 pub async fn run(ask: Public, settings: &Settings) -> Result<Report, Failure> {
-    let name = full(&ask.key, settings)?;
-    let key = settings.client()?.get_public_key(&name, ask.version.unwrap_or(0)).await?;
+    if ask.format == KeyFormat::Jwks {
+        return key_set(&ask, settings).await;
+    }
+    let name = settings.key_name(&ask.key.name)?;
+    let key = settings.client()?.get_public_key(&name.to_string(), ask.version.unwrap_or(0)).await?;
     let (jwk, algorithm) = (jwk(&name, &key), display::algorithm(key.algorithm));
     let text = match (ask.format, &jwk) {
         (KeyFormat::Pem, _) => key.pem.trim_end().to_owned(),
-        (KeyFormat::Jwk, Some(jwk)) => jwk.to_string(),
-        (KeyFormat::Jwk, None) => {
+        (KeyFormat::Jwk | KeyFormat::Jwks, Some(jwk)) => jwk.to_string(),
+        (KeyFormat::Jwk | KeyFormat::Jwks, None) => {
             return Err(Failure::new(format!("claviger writes no JWK for {algorithm}")).next("use --format pem"));
         }
     };
@@ -55,40 +60,18 @@ pub async fn run(ask: Public, settings: &Settings) -> Result<Report, Failure> {
     ))
 }
 
-/// RFC 7518 §6 and RFC 8037 §2.
-fn jwk(name: &str, key: &v1::GetPublicKeyResponse) -> Option<Value> {
-    let (family, der) = (Algorithm::from_number(key.algorithm)?.family(), pem::parse(&key.pem).ok()?);
-    let (_, info) = SubjectPublicKeyInfo::from_der(der.contents()).ok()?;
-    let (raw, text) = (&info.subject_public_key.data[..], |bytes: &[u8]| BASE64URL_NOPAD.encode(bytes));
-    let mut jwk = match (family, info.parsed().ok()?) {
-        (Family::Ed25519, _) => json!({ "kty": "OKP", "crv": "Ed25519", "x": text(raw) }),
-        (Family::X25519, _) => json!({ "kty": "OKP", "crv": "X25519", "x": text(raw) }),
-        (Family::Ecdsa(curve) | Family::Ecdh(curve), _) => {
-            let (x, y) = raw.strip_prefix(&[4])?.split_at_checked(raw.len() / 2)?;
-            json!({ "kty": "EC", "crv": if curve == Curve::P256 { "P-256" } else { "P-384" }, "x": text(x), "y": text(y) })
-        }
-        (_, PublicKey::RSA(rsa)) => {
-            let [n, e] = [rsa.modulus, rsa.exponent].map(|number| text(number.strip_prefix(&[0]).unwrap_or(number)));
-            json!({ "kty": "RSA", "n": n, "e": e })
-        }
-        _ => return None,
-    };
-    jwk["kid"] = format!("{name}/versions/{}", key.version).into();
-    if let Some(alg) = jws_name(family) {
-        (jwk["alg"], jwk["use"]) = (alg.into(), "sig".into());
-    }
-    Some(jwk)
+fn jwk(name: &KeyName, key: &v1::GetPublicKeyResponse) -> Option<Value> {
+    let (algorithm, der) = (Algorithm::from_number(key.algorithm)?, pem::parse(&key.pem).ok()?);
+    serde_json::from_str(&jose::jwk(name, key.version, algorithm, der.contents())?).ok()
 }
 
-fn jws_name(family: Family) -> Option<&'static str> {
-    Some(match family {
-        Family::Ed25519 => "EdDSA",
-        Family::Ecdsa(Curve::P256) => "ES256",
-        Family::Ecdsa(Curve::P384) => "ES384",
-        Family::Rsa(RsaScheme::Pss, _, Hash::Sha256) => "PS256",
-        Family::Rsa(RsaScheme::Pss, _, Hash::Sha512) => "PS512",
-        Family::Rsa(RsaScheme::Pkcs1, _, Hash::Sha256) => "RS256",
-        Family::Rsa(RsaScheme::Pkcs1, _, Hash::Sha512) => "RS512",
-        _ => return None,
-    })
+async fn key_set(ask: &Public, settings: &Settings) -> Result<Report, Failure> {
+    if ask.version.is_some() {
+        return Err(
+            Failure::new("a key set holds all versions that verify").next("leave out --version, or use --format jwk")
+        );
+    }
+    let set = settings.client()?.get_public_key_set(&full(&ask.key, settings)?).await?;
+    let jwks: Value = serde_json::from_str(&set.jwks).map_err(|_| Failure::new("the node's key set is not JSON"))?;
+    Ok(Report::new(json!({ "jwks": jwks, "primary_version": set.primary_version, "revision": set.revision }), set.jwks))
 }

@@ -9,7 +9,7 @@ use claviger_core::key::DAY_MS;
 use claviger_core::time::UnixMs;
 use std::collections::BTreeMap;
 
-/// The standards leave a key's period to its owner. For keys without a schedule the report takes a year, in milliseconds.
+/// The standards leave a key's period to its owner. For AES keys without a schedule the report takes a year, in milliseconds.
 const UNSCHEDULED_MS: u64 = 365 * DAY_MS;
 /// Tenants that get a command of their own in a line, at most.
 const COMMANDS_MAX: usize = 3;
@@ -47,18 +47,23 @@ fn inventory(facts: &Facts) -> Line {
 fn rotation<'a>(keys: impl Iterator<Item = &'a v1::Key>, now: UnixMs) -> Line {
     let mut in_use = Vec::new();
     for key in keys.filter(|key| key.state() == v1::KeyState::Enabled) {
-        let Some(newest) = key.versions.last().filter(|newest| version_state(newest) == "enabled") else { continue };
+        let works = crate::display::primary_version(key).is_some_and(|primary| version_state(primary) == "enabled");
+        let Some(newest) = key.versions.last().filter(|_| works) else { continue };
         let age_ms = now.since_ms(unix_ms(newest.create_time.as_ref()));
         // A schedule may be a little late, for example while the cluster is sealed.
+        // With other algorithms than AES, a rotation breaks verifiers and senders that were not told: their owner decides when.
+        let is_aes = matches!(key.algorithm(), v1::Algorithm::Aes256Gcm | v1::Algorithm::Unspecified);
+        let unscheduled_ms = if is_aes { UNSCHEDULED_MS } else { u64::MAX };
         let allowed_ms =
-            key.rotation_period.map_or(UNSCHEDULED_MS, |period| period.seconds.unsigned_abs() * 1_000 + DAY_MS);
+            key.rotation_period.map_or(unscheduled_ms, |period| period.seconds.unsigned_abs() * 1_000 + DAY_MS);
         in_use.push((age_ms > allowed_ms, age_ms, key, newest));
     }
     in_use.sort_by_key(|(overdue, age_ms, ..)| std::cmp::Reverse((*overdue, *age_ms)));
     let overdue = in_use.iter().filter(|(overdue, ..)| *overdue).count();
     let scheduled = in_use.iter().filter(|(.., key, _)| key.rotation_period.is_some()).count();
     let finding = format!(
-        "Keys in use: {}. With a schedule: {scheduled}. Overdue: {overdue}. A key without a schedule counts as overdue after 365 days.",
+        "Keys in use: {}. With a schedule: {scheduled}. Overdue: {overdue}. An AES key without a schedule counts as overdue after 365 days; \
+         other keys without one are only listed.",
         in_use.len()
     );
     let rows = in_use.iter().map(|(overdue, age_ms, key, newest)| {
@@ -108,5 +113,9 @@ mod tests {
             assert_eq!(status(v1::KeyState::Enabled, schedule, last_day + 1), Status::Missing);
             assert_eq!(status(v1::KeyState::Disabled, schedule, last_day + 1), Status::Shown);
         }
+        let versions = vec![v1::KeyVersion { create_time: Some(timestamp(UnixMs(0))), ..Default::default() }];
+        let (state, algorithm) = (v1::KeyState::Enabled.into(), v1::Algorithm::EcSignEd25519.into());
+        let firmware = v1::Key { state, algorithm, versions, ..Default::default() };
+        assert_eq!(rotation([&firmware].into_iter(), UnixMs(3_650 * DAY_MS)).status, Status::Shown);
     }
 }

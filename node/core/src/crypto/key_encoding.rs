@@ -108,11 +108,11 @@ impl SeedForm {
 }
 
 /// Reads a sequence of exactly two values.
-fn pair<'a, T: Decode<'a, Error = pkcs8::der::Error>>(der: &'a [u8]) -> pkcs8::der::Result<[T; 2]> {
+pub(super) fn pair<'a, T: Decode<'a, Error = pkcs8::der::Error>>(der: &'a [u8]) -> pkcs8::der::Result<[T; 2]> {
     AnyRef::from_der(der)?.sequence(|reader| Ok([T::decode(reader)?, T::decode(reader)?]))
 }
 
-fn to_der(value: &impl Encode) -> Option<Vec<u8>> {
+pub(super) fn to_der(value: &impl Encode) -> Option<Vec<u8>> {
     let mut der = vec![0; value.encoded_len().ok()?.try_into().ok()?];
     value.encode_to_slice(&mut der).ok()?;
     Some(der)

@@ -2,7 +2,7 @@
 //! nodes decide it.
 
 use super::draft::Draft;
-use super::keys::{generate_version, written};
+use super::keys::{rotate, written};
 use super::{Decision, TxnContext, TxnMetadata, read_key};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError};
@@ -53,7 +53,7 @@ pub fn rotate_due(
         return Ok(None);
     };
     let (mut draft, before) = (Draft::scheduled(txn_ctx, Operation::RotateKey), key.policy);
-    generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.date().clamp(clocks.earliest, clocks.latest), drbg)?;
+    rotate(txn_ctx, &mut draft, &mut key, txn_ctx.date().clamp(clocks.earliest, clocks.latest), drbg)?;
     if mutation!(RotatedTwice) {
         key.policy = before;
     }

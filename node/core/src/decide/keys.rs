@@ -11,12 +11,15 @@ use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
 use crate::key::{
     Algorithm, DESTROY_WAIT_MS, KeyPolicy, KeyRecord, KeyState, KeyVersion, LABELS_MAX, Labels, Rotation, VERSIONS_MAX,
+    VersionState,
 };
 use crate::keyring::Keyring;
 use crate::material::{Material, MaterialContext, Usage, WrappingKeys};
 use crate::mutation;
 use crate::name::{KeyId, KeyName, MaterialId};
-use crate::policy::{Action, CreateKey, DisableKey, EnableKey, ListKeys, Permit, RoleKind, RotateKey, UpdateKey};
+use crate::policy::{
+    Action, CreateKey, DisableKey, EnableKey, ListKeys, Permit, PrepareKeyVersion, RoleKind, RotateKey, UpdateKey,
+};
 use crate::record::{Collection, Record, RecordKey, Table, Version};
 use crate::sealed_records::SealedRecords;
 use crate::secret::SecretBytes;
@@ -99,7 +102,8 @@ pub(super) fn new_key(
         return Err(InvalidRequest::BadField("exportable", "cannot be set for a wrapping key").into());
     }
     let default_period_ms = if algorithm == Algorithm::Aes256Gcm { tenant.rotation_period_ms } else { 0 };
-    let rotation = rotation(algorithm, now, options.rotation_period_ms.unwrap_or(default_period_ms))?;
+    let rotation =
+        rotation(algorithm == Algorithm::Aes256Gcm, now, options.rotation_period_ms.unwrap_or(default_period_ms))?;
     Ok(KeyRecord {
         id: KeyId(drbg.fresh().spend()),
         name: name.clone(),
@@ -115,15 +119,16 @@ pub(super) fn new_key(
     })
 }
 
-/// Only the ciphertexts of AES keys name their version. With other keys, a rotation that no person expects breaks the verifiers.
-fn rotation(algorithm: Algorithm, since: UnixMs, period_ms: u64) -> Result<Option<Rotation>, InvalidRequest> {
-    if period_ms > 0 && algorithm != Algorithm::Aes256Gcm {
-        return Err(InvalidRequest::BadField("rotation_period", "is only for AES_256_GCM keys"));
+/// `is_harmless`: the key's ciphertexts name their version, as those of AES do, or its verifiers learn each version a period ahead.
+fn rotation(is_harmless: bool, since: UnixMs, period_ms: u64) -> Result<Option<Rotation>, InvalidRequest> {
+    if period_ms > 0 && !is_harmless {
+        let why = "is only for AES_256_GCM keys, and for signing keys after `claviger key prepare` has given them a next version";
+        return Err(InvalidRequest::BadField("rotation_period", why));
     }
     Ok(Rotation::starting(since, period_ms))
 }
 
-/// Adds a version, which becomes the primary one. Older versions still decrypt.
+/// Adds a version, and makes it or the key's next version the primary one. Older versions still decrypt.
 ///
 /// # Errors
 /// `NotFound`, `Disabled`, `TooMany`.
@@ -136,7 +141,49 @@ pub fn rotate_key(
     let (mut key, _) = present(txn_ctx, &permit)?;
     key.working()?;
     let mut draft = Draft::by(txn_ctx, &permit);
-    generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.date(), drbg)?;
+    rotate(txn_ctx, &mut draft, &mut key, txn_ctx.date(), drbg)?;
+    written(draft, txn_ctx, key, metadata, drbg)
+}
+
+/// A key with a next version moves on to that one if it is enabled, and gets another next version.
+pub(super) fn rotate(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut Draft<'_, '_>,
+    key: &mut KeyRecord,
+    now: UnixMs,
+    drbg: &mut Drbg,
+) -> Result<(), Error> {
+    let primary = match key.next_version() {
+        Some(next) if next.state == VersionState::Enabled => Some(next.number),
+        Some(_) => Some(key.primary),
+        // An import has taken the place of the next version. A schedule must not sign with a version that was never published.
+        None if key.algorithm != Algorithm::Aes256Gcm && key.policy.rotation.is_some() => Some(key.primary),
+        None => None,
+    };
+    generate_version(txn_ctx, draft, key, now, drbg)?;
+    key.primary = primary.unwrap_or(key.primary);
+    Ok(())
+}
+
+/// Gives an asymmetric signing key a next version, unless it has an enabled one.
+///
+/// # Errors
+/// `NotFound`, `Disabled`, `WrongPurpose`, `TooMany`, `NeedsUpgrade`.
+pub fn prepare_key_version(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<PrepareKeyVersion>,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<KeyRecord>, Error> {
+    let (mut key, _) = present(txn_ctx, &permit)?;
+    key.algorithm.check(Purpose::Sign).and(key.algorithm.check(Purpose::PublicKey))?;
+    key.working()?;
+    txn_ctx.needs(FeatureLevel::NEXT_VERSIONS)?;
+    let (mut draft, primary) = (Draft::by(txn_ctx, &permit), key.primary);
+    if key.next_version().is_none_or(|next| next.state != VersionState::Enabled) {
+        generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.date(), drbg)?;
+        key.primary = primary;
+    }
     written(draft, txn_ctx, key, metadata, drbg)
 }
 
@@ -180,8 +227,9 @@ pub fn update_key(
     }
     // The period counts from the last rotation, so that a script that sets it every day does not put rotations off for ever.
     if let Some(period_ms) = req.rotation_period_ms {
-        let since = key.version(key.primary).map_or(key.created, |primary| primary.created);
-        key.policy.rotation = rotation(key.algorithm, since, period_ms)?;
+        let since = key.versions.last().map_or(key.created, |newest| newest.created);
+        let is_harmless = key.algorithm == Algorithm::Aes256Gcm || key.next_version().is_some();
+        key.policy.rotation = rotation(is_harmless, since, period_ms)?;
     }
     if let Some(protected) = req.protected {
         if protected && key.versions.iter().any(|version| version.state.is_scheduled()) {
@@ -312,7 +360,7 @@ fn bounded(labels: &Labels) -> Result<(), InvalidRequest> {
     if labels.len() > LABELS_MAX { Err(InvalidRequest::TooManyInRequest("labels")) } else { Ok(()) }
 }
 
-/// Generates the next version, and begins a new rotation period at `now`.
+/// Generates a new primary version, and begins a new rotation period at `now`.
 pub(super) fn generate_version(
     txn_ctx: &TxnContext<'_>,
     draft: &mut Draft<'_, '_>,
@@ -341,7 +389,10 @@ pub(super) fn add_version(
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
     if key.versions.len() >= VERSIONS_MAX {
-        let destroyed = key.versions.iter().position(|old| old.state.is_destroyed() && old.number < version.number);
+        // The primary version of a signing key may stay the primary one, and must then be in the record.
+        let kept_from = if key.algorithm.check(Purpose::Sign).is_ok() { key.primary } else { u32::MAX };
+        let destroyed =
+            key.versions.iter().position(|old| old.state.is_destroyed() && old.number < version.number.min(kept_from));
         key.versions.remove(destroyed.ok_or(InvalidRequest::TooMany(VERSIONS))?);
     }
     let material =
@@ -349,7 +400,7 @@ pub(super) fn add_version(
     let sealed = txn_ctx.wrapping_keys.seal_material(&material, drbg.fresh());
     draft.rely(&txn_ctx.keyring.buckets_record());
     draft.put_sealed(txn_ctx.keyring.material_record(&key.id, version.number, &version.material), &sealed, drbg);
-    if version.number >= key.primary {
+    if key.versions.last().is_none_or(|newest| version.number >= newest.number) {
         key.primary = version.number;
         key.policy.rotation = key.policy.rotation.and_then(|old| Rotation::starting(version.created, old.period_ms));
     }

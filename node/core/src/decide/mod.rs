@@ -52,7 +52,7 @@ pub use key_versions::{VersionChange, change_versions};
 pub(crate) use keys::open_material;
 pub use keys::{
     CreateKeyRequest, KeyList, KeyOptions, NEEDS_RSA_KEY, UpdateKeyRequest, create_key, disable_key, enable_key,
-    list_keys, read_key, read_material, rotate_key, update_key,
+    list_keys, prepare_key_version, read_key, read_material, rotate_key, update_key,
 };
 pub use last_use::{KeyUses, note_uses, read_last_use};
 pub use members::{

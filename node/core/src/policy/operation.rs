@@ -189,6 +189,9 @@ operations! {
     97 SecurityKeys ReplaceSecurityKeys  Cluster;
     98 SecurityKeys SetSecurityKeyPolicy Cluster;
     99 Keys    ListTenants            Cluster;
+    100 Crypto SignVersion            KeyName;
+    101 Keys   PrepareKeyVersion      KeyName;
+    102 Keys   GetPublicKeySet        KeyName;
 }
 
 impl Operation {
@@ -199,7 +202,8 @@ impl Operation {
             66..70 => FeatureLevel(2),
             70..82 => FeatureLevel::KEY_LIFECYCLE,
             82..94 => FeatureLevel::OBJECTS,
-            94.. => FeatureLevel::SECURITY_KEYS,
+            94..100 => FeatureLevel::SECURITY_KEYS,
+            100.. => FeatureLevel::NEXT_VERSIONS,
         }
     }
 

@@ -55,8 +55,8 @@ macro_rules! allowed {
 
 fn leave(rights: &Rights, seal: SealView) -> String {
     allowed!(rights, seal;
-        CreateKey GetKey UpdateKey EnableKey DisableKey RotateKey Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey OpenMessageKey
-        Sign Verify Decapsulate GetPublicKey EnableKeyVersion DisableKeyVersion DestroyKeyVersion RestoreKeyVersion ImportKey ExportKeyVersion;
+        CreateKey GetKey UpdateKey EnableKey DisableKey RotateKey PrepareKeyVersion Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey OpenMessageKey
+        Sign SignVersion Verify Decapsulate GetPublicKey GetPublicKeySet EnableKeyVersion DisableKeyVersion DestroyKeyVersion RestoreKeyVersion ImportKey ExportKeyVersion;
         ListKeys GetTenant UpdateTenant;
         GetSealStatus GetClusterStatus Initialize AbandonInitialize BeginUnseal GetCeremony OfferShare SealNode SealAll
         RotateRoot AddSlot ListSlots RemoveSlot RequireSlots RotateBarrier ListShares ListTranscripts ProveShare BeginResharing GetResharing ConsentToResharing TransferLeader CreateJoinTicket SetMemberRole RetireMember SaveSnapshot BeginRecovery GetRecovery ConsentToRecovery
@@ -93,7 +93,7 @@ fn each_role_may_do_this_and_no_more() {
     );
     assert_eq!(
         open(&[Administrator]),
-        "CreateKey GetKey UpdateKey EnableKey DisableKey RotateKey GetPublicKey EnableKeyVersion DisableKeyVersion DestroyKeyVersion \
+        "CreateKey GetKey UpdateKey EnableKey DisableKey RotateKey PrepareKeyVersion GetPublicKey GetPublicKeySet EnableKeyVersion DisableKeyVersion DestroyKeyVersion \
          RestoreKeyVersion ImportKey ExportKeyVersion ListKeys GetTenant UpdateTenant GetSealStatus GetClusterStatus BeginUnseal \
          GetCeremony SealNode SealAll RotateRoot AddSlot ListSlots RemoveSlot RequireSlots RotateBarrier ListShares ListTranscripts BeginResharing GetResharing ConsentToResharing TransferLeader CreateJoinTicket SetMemberRole RetireMember SaveSnapshot BeginRecovery \
          GetRecovery ConsentToRecovery SetRole DeleteRole \
@@ -112,7 +112,7 @@ fn each_role_may_do_this_and_no_more() {
     );
     assert_eq!(
         open(&[Auditor]),
-        "GetKey GetPublicKey ListKeys GetTenant GetSealStatus GetClusterStatus ListSlots ListShares ListTranscripts GetResharing ConsentToResharing SaveSnapshot GetRecovery ConsentToRecovery GetRole ListRoles ListDeniedCertificates TailAudit GetAuditHead ListApprovals ListSecurityKeys ListTenants"
+        "GetKey GetPublicKey GetPublicKeySet ListKeys GetTenant GetSealStatus GetClusterStatus ListSlots ListShares ListTranscripts GetResharing ConsentToResharing SaveSnapshot GetRecovery ConsentToRecovery GetRole ListRoles ListDeniedCertificates TailAudit GetAuditHead ListApprovals ListSecurityKeys ListTenants"
     );
 }
 
@@ -156,7 +156,7 @@ fn key_users_use_their_keys_and_know_of_no_others() {
     let rights = cluster.rights(&caller(USER));
     assert_eq!(
         leave(&rights, SealView::Open),
-        "GetKey Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey OpenMessageKey Decapsulate GetPublicKey ListKeys GetSealStatus GetClusterStatus GetResharing ConsentToResharing GetRecovery \
+        "GetKey Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey OpenMessageKey Decapsulate GetPublicKey GetPublicKeySet ListKeys GetSealStatus GetClusterStatus GetResharing ConsentToResharing GetRecovery \
          ConsentToRecovery BatchEncrypt \
          BatchDecrypt BatchReEncrypt Pipeline GenerateRandomBytes"
     );

@@ -174,6 +174,12 @@ impl Crypto for GrpcApi {
         self.close(ctx, answer.map(convert::sign_done)).await
     }
 
+    async fn sign_version(&self, request: Request<v1::SignVersionRequest>) -> Reply<v1::SignResponse> {
+        let (ctx, req) = self.admit(request, Operation::SignVersion);
+        let answer = async { self.service.sign_version(ctx.known()?, convert::sign_version(req)?).await }.await;
+        self.close(ctx, answer.map(convert::sign_done)).await
+    }
+
     async fn verify(&self, request: Request<v1::VerifyRequest>) -> Reply<v1::VerifyResponse> {
         let (ctx, req) = self.admit(request, Operation::Verify);
         let answer = async { self.service.verify(ctx.known()?, convert::verify(req)?).await }.await;

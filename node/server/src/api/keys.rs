@@ -67,10 +67,35 @@ impl Keys for GrpcApi {
         self.close(ctx, answer).await
     }
 
+    async fn prepare_key_version(
+        &self,
+        request: Request<v1::PrepareKeyVersionRequest>,
+    ) -> Reply<v1::PrepareKeyVersionResponse> {
+        let (ctx, req) = self.admit(request, Operation::PrepareKeyVersion);
+        let answer = async {
+            self.service
+                .prepare_key_version(ctx.known()?, convert::prepare_key_version(req)?)
+                .await
+                .map(convert::prepare_key_version_done)
+        }
+        .await;
+        self.close(ctx, answer).await
+    }
+
     async fn get_public_key(&self, request: Request<v1::GetPublicKeyRequest>) -> Reply<v1::GetPublicKeyResponse> {
         let (ctx, req) = self.admit(request, Operation::GetPublicKey);
         let answer = async { self.service.get_public_key(ctx.known()?, convert::get_public_key(req)?).await }.await;
         self.close(ctx, answer.map(convert::get_public_key_done)).await
+    }
+
+    async fn get_public_key_set(
+        &self,
+        request: Request<v1::GetPublicKeySetRequest>,
+    ) -> Reply<v1::GetPublicKeySetResponse> {
+        let (ctx, req) = self.admit(request, Operation::GetPublicKeySet);
+        let answer =
+            async { self.service.get_public_key_set(ctx.known()?, convert::get_public_key_set(req)?).await }.await;
+        self.close(ctx, answer.map(convert::get_public_key_set_done)).await
     }
 
     async fn enable_key_version(

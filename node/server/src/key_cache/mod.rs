@@ -12,7 +12,10 @@ pub use chunks::{
 };
 
 pub use cached::KeyCache;
-pub use private::{Exported, PublicKey, Signed, decapsulate, export, public_key, sign, unwrap_key, verify};
+pub use private::{
+    Exported, PublicKey, PublicKeySet, SignatureFormat, Signed, decapsulate, export, public_key, public_key_set, sign,
+    sign_version, unwrap_key, verify,
+};
 
 use crate::seal::Opened;
 use cached::Key;

@@ -2,14 +2,31 @@
 
 use super::{Decrypted, KeyAccess};
 use claviger_core::algorithm::{Algorithm, Purpose};
-use claviger_core::crypto::key_encoding;
 use claviger_core::crypto::key_wrap::{self, WrapRecipient};
 use claviger_core::crypto::private::SignInput;
+use claviger_core::crypto::{jose, key_encoding};
 use claviger_core::decide::VersionId;
 use claviger_core::error::{Error, InternalError, InvalidRequest};
-use claviger_core::policy::{Decapsulate, ExportKeyVersion, GetPublicKey, ImportKey, Permit, Sign, Verify};
+use claviger_core::policy::{
+    Decapsulate, ExportKeyVersion, GetPublicKey, GetPublicKeySet, ImportKey, Permit, Sign, SignVersion, Verify,
+};
 use claviger_core::secret::SecretBytes;
 use claviger_env::entropy;
+
+/// Verifiers fetch the set often, and an RSA key is slow to open.
+const KEY_SET_VERSIONS_MAX: usize = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum SignatureFormat {
+    Der,
+    Jws,
+}
+
+pub struct PublicKeySet {
+    /// JSON (RFC 7517 §5).
+    pub jwks: String,
+    pub primary: u32,
+}
 
 pub struct Signed {
     pub signature: Vec<u8>,
@@ -33,6 +50,25 @@ pub fn sign(access: &KeyAccess<'_>, permit: Permit<Sign>, input: &SignInput) -> 
     let key = access.key(permit.key(), Purpose::Sign)?;
     let version = key.record.encrypting()?.number;
     Ok(Signed { signature: key.use_private(access, version)?.sign(input)?, version })
+}
+
+pub fn sign_version(
+    access: &KeyAccess<'_>,
+    permit: Permit<SignVersion>,
+    input: &SignInput,
+    version: u32,
+    format: SignatureFormat,
+) -> Result<Signed, Error> {
+    let key = access.key(permit.key(), Purpose::Sign)?;
+    let version = key.record.signing(if version == 0 { key.record.primary } else { version })?.number;
+    let der = key.use_private(access, version)?.sign(input)?;
+    let signature = match format {
+        SignatureFormat::Der => der,
+        SignatureFormat::Jws => {
+            jose::signature_to_jws(key.record.algorithm, &der).ok_or(InternalError("a signature is not in DER"))?
+        }
+    };
+    Ok(Signed { signature, version })
 }
 
 /// Returns the version that has verified.
@@ -66,6 +102,29 @@ pub fn public_key(access: &KeyAccess<'_>, permit: Permit<GetPublicKey>, version:
     let key = access.key(permit.key(), Purpose::PublicKey)?;
     let version = key.enabled(version)?.number;
     Ok(PublicKey { der: key.private(access, version)?.public_key().to_vec(), algorithm: key.record.algorithm, version })
+}
+
+pub fn public_key_set(access: &KeyAccess<'_>, permit: Permit<GetPublicKeySet>) -> Result<PublicKeySet, Error> {
+    let key = access.key(permit.key(), Purpose::PublicKey)?;
+    let record = &key.record;
+    let usable = record.versions.iter().rev().filter(|version| record.decrypting(version.number).is_ok());
+    let mut keys = Vec::new();
+    for version in usable.take(KEY_SET_VERSIONS_MAX) {
+        let jwk = jose::jwk(
+            &record.name,
+            version.number,
+            record.algorithm,
+            key.private(access, version.number)?.public_key(),
+        );
+        keys.push(
+            jwk.ok_or(InvalidRequest::Unmet("the algorithm of this key has no JWK; ask for the public key in PEM"))?,
+        );
+    }
+    if keys.is_empty() {
+        // The reason why the primary version cannot be used.
+        record.encrypting()?;
+    }
+    Ok(PublicKeySet { jwks: format!("{{\"keys\":[{}]}}", keys.join(",")), primary: record.primary })
 }
 
 /// The secret to store for an imported key. The permit names the wrapping key.

@@ -9,7 +9,9 @@ use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::key::{Algorithm, DAY_MS, KeyRecord, Labels, LastUse, VERSIONS_MANY, VERSIONS_MAX};
 use claviger_core::name::{KeyName, Segment};
-use claviger_core::policy::action::{CreateKey, DisableKey, EnableKey, GetKey, ListKeys, RotateKey, UpdateKey};
+use claviger_core::policy::action::{
+    CreateKey, DisableKey, EnableKey, GetKey, ListKeys, PrepareKeyVersion, RotateKey, UpdateKey,
+};
 use claviger_core::policy::{Action, Permit};
 use claviger_core::record::Version;
 
@@ -99,6 +101,12 @@ impl Service {
             );
         }
         Ok((key, version))
+    }
+
+    /// Gives a signing key a next version.
+    pub async fn prepare_key_version(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyAt, Error> {
+        ctx.about(&req.name);
+        self.generating::<PrepareKeyVersion>(ctx, req.name, None, req.request, decide::prepare_key_version).await
     }
 
     /// Makes a change that generates a version. An RSA key is generated only once the change has passed all other checks.

@@ -53,7 +53,7 @@ pub use pipeline::{
 };
 pub use request_context::{Audited, RequestContext};
 pub use roles::{DeleteRoleRequest, RoleAt, RolePage, SetRoleRequest};
-pub use signatures::{DecapsulateRequest, KeyVersionRef, SignRequest};
+pub use signatures::{DecapsulateRequest, KeyVersionRef, SignRequest, SignVersionRequest};
 pub use snapshot::SnapshotFile;
 pub use tenants::TenantAt;
 pub(crate) use workers::Workers;

@@ -1,7 +1,7 @@
 //! Signatures, MACs, key agreement and public keys. Each call also returns the revision that its answer rests on.
 
 use super::{ReadOptions, RequestContext, Service};
-use crate::key_cache::{self, Decrypted, PublicKey, Signed};
+use crate::key_cache::{self, Decrypted, PublicKey, PublicKeySet, SignatureFormat, Signed};
 use claviger_core::crypto::private::SignInput;
 use claviger_core::error::Error;
 use claviger_core::name::KeyName;
@@ -10,6 +10,13 @@ pub struct SignRequest {
     pub name: KeyName,
     pub input: SignInput,
     pub read: ReadOptions,
+}
+
+pub struct SignVersionRequest {
+    pub sign: SignRequest,
+    /// 0 for the primary one.
+    pub version: u32,
+    pub format: SignatureFormat,
 }
 
 pub struct KeyVersionRef {
@@ -30,6 +37,15 @@ impl Service {
         self.use_keys(ctx, req.read, move |access| {
             let permit = access.permit(req.name.clone())?;
             key_cache::sign(access.key_access()?, permit, &req.input)
+        })
+        .await
+    }
+
+    pub async fn sign_version(&self, ctx: &RequestContext, req: SignVersionRequest) -> Result<(Signed, u64), Error> {
+        ctx.about(&req.sign.name);
+        self.use_keys(ctx, req.sign.read, move |access| {
+            let permit = access.permit(req.sign.name.clone())?;
+            key_cache::sign_version(access.key_access()?, permit, &req.sign.input, req.version, req.format)
         })
         .await
     }
@@ -61,6 +77,19 @@ impl Service {
         self.use_keys(ctx, req.read, move |access| {
             let permit = access.permit(req.name.clone())?;
             key_cache::public_key(access.key_access()?, permit, req.version)
+        })
+        .await
+    }
+
+    pub async fn get_public_key_set(
+        &self,
+        ctx: &RequestContext,
+        (name, read): (KeyName, ReadOptions),
+    ) -> Result<(PublicKeySet, u64), Error> {
+        ctx.about(&name);
+        self.use_keys(ctx, read, move |access| {
+            let permit = access.permit(name.clone())?;
+            key_cache::public_key_set(access.key_access()?, permit)
         })
         .await
     }

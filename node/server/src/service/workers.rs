@@ -40,7 +40,7 @@ impl Workers {
     }
 
     /// `Overloaded` if it cannot begin within `wait`.
-    pub(super) async fn generate_rsa(&self, algorithm: Algorithm, wait: Duration) -> Result<SecretBytes, Error> {
+    pub(crate) async fn generate_rsa(&self, algorithm: Algorithm, wait: Duration) -> Result<SecretBytes, Error> {
         let thread = runtime::timeout(wait, self.generator.clone().acquire_owned())
             .await
             .map_err(|_| UnavailableReason::Overloaded)?;

@@ -215,3 +215,43 @@ fn destroyed_material_leaves_the_log_and_the_table_files() {
     cleaned(2);
     assert!(!is_in_any_file(&folder.join("node"), sealed));
 }
+
+#[test]
+fn pyjwt_accepts_each_token_with_the_key_set_from_before_the_last_rotation() {
+    let folder = Folder::new("jwt").unwrap();
+    let _node = development_node(&folder);
+    shell(
+        &folder,
+        r#"
+        part() { basenc -w0 --base64url | tr -d =; }
+        verify='import jwt, sys
+token, keys = open("token").read().strip(), jwt.PyJWKSet.from_json(open("published").read())
+key = keys[jwt.get_unverified_header(token)["kid"]]
+assert jwt.decode(token, key.key, algorithms=[sys.argv[1]]) == {"sub": "app"}'
+        for pair in ES256:ec_sign_p256_sha256 ES384:ec_sign_p384_sha384 EdDSA:ec_sign_ed25519 PS256:rsa_sign_pss_2048_sha256; do
+            alg=${pair%:*} key=${pair#*:}
+            admin key create $key -a $key; admin key prepare $key
+            for version in 2 3 4; do
+                app key public $key --format jwks > published
+                admin key rotate $key 2> warning; grep "less than an hour old" warning
+                [ "$(app key public $key --format jwks --output json | jq .primary_version)" = $version ]
+                header=$(jq -njc --arg alg $alg --arg kid tenants/default/keys/$key/versions/$version '$ARGS.named' | part)
+                printf %s.%s $header "$(printf '{"sub":"app"}' | part)" > signed
+                app sign -k $key --version $version --format jws signed > signature
+                echo "$(cat signed).$(cat signature)" > token
+                /usr/bin/python3 -c "$verify" $alg
+                app verify -k $key -s signature signed
+            done
+        done
+
+        app key public ec_sign_p256_sha256 --version 1 > in-the-devices
+        app sign -k ec_sign_p256_sha256 --version 1 signed -o old; openssl dgst -sha256 -verify in-the-devices -signature old signed
+        refused "only after a rotation" app sign -k ec_sign_p256_sha256 --version 5 signed
+        [ "$(admin audit search --operation sign --output csv | grep -c SignVersion)" = 14 ]
+
+        admin key disable ec_sign_p256_sha256 --version 5
+        admin key list | grep -E "/ec_sign_p256_sha256 +enabled"
+        admin key rotate ec_sign_p256_sha256 2> warning; grep "version 4 is still the primary one" warning
+    "#,
+    );
+}

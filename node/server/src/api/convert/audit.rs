@@ -31,12 +31,15 @@ fn search_audit(req: v1::AuditSearch) -> Parsed<SearchRequest> {
         let known = Operation::ALL.iter().find(|operation| operation.word() == word);
         known.copied().ok_or(wanted("operations that this release knows, as Encrypt"))
     };
+    // Here and not in the command line, which must not name SignVersion to a node of 0.2.0.
+    let sign_version =
+        req.operations.iter().any(|word| word == Operation::Sign.word()).then_some(Ok(Operation::SignVersion));
     let filter = RecordFilter {
         since: req.since.as_ref().map(instant).transpose()?,
         until: req.until.as_ref().map(instant).transpose()?,
         tags: None,
         caller: if req.caller.is_empty() { None } else { Some(named("search.caller", &req.caller)?) },
-        operations: req.operations.iter().map(operation).collect::<Parsed<_>>()?,
+        operations: req.operations.iter().map(operation).chain(sign_version).collect::<Parsed<_>>()?,
         refused: req.refused,
     };
     let place = match req.page_token.is_empty() {

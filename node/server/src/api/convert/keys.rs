@@ -98,6 +98,14 @@ pub(in crate::api) fn rotate_key_done(key: KeyAt) -> v1::RotateKeyResponse {
     v1::RotateKeyResponse { revision: key.1, key: Some(key_out(key)) }
 }
 
+pub(in crate::api) fn prepare_key_version(mut req: v1::PrepareKeyVersionRequest) -> Parsed<KeyRequest> {
+    Ok(KeyRequest { name: key_name(&req.name)?, request: stamp(&mut req, |req| &mut req.request_id)? })
+}
+
+pub(in crate::api) fn prepare_key_version_done(key: KeyAt) -> v1::PrepareKeyVersionResponse {
+    v1::PrepareKeyVersionResponse { revision: key.1, key: Some(key_out(key)) }
+}
+
 pub(super) fn key_out((key, revision): KeyAt) -> v1::Key {
     let state = match key.state {
         KeyState::Enabled => v1::KeyState::Enabled,

@@ -1,9 +1,10 @@
 //! Signatures, MACs, key agreement and public keys.
 
 use super::{Parsed, bad_field, bounded, key_name, read};
-use crate::key_cache::{Decrypted, PublicKey, Signed};
-use crate::service::{DecapsulateRequest, KeyVersionRef, SignRequest};
+use crate::key_cache::{Decrypted, PublicKey, PublicKeySet, SignatureFormat, Signed};
+use crate::service::{DecapsulateRequest, KeyVersionRef, ReadOptions, SignRequest, SignVersionRequest};
 use claviger_core::crypto::private::{DATA_BYTES_MAX, SignInput, VALUE_BYTES_MAX};
+use claviger_core::name::KeyName;
 use claviger_proto::v1;
 use pem::{EncodeConfig, LineEnding, Pem};
 
@@ -16,6 +17,16 @@ pub(in crate::api) fn sign(req: v1::SignRequest) -> Parsed<SignRequest> {
         (None, None) | (Some(_), Some(_)) => return Err(bad_field("data", "or digest must be given, but not both")),
     };
     Ok(SignRequest { name: key_name(&req.name)?, input, read: read(req.read) })
+}
+
+pub(in crate::api) fn sign_version(req: v1::SignVersionRequest) -> Parsed<SignVersionRequest> {
+    let v1::SignVersionRequest { name, data, digest, version, format, read } = req;
+    let format = match v1::SignatureFormat::try_from(format) {
+        Ok(v1::SignatureFormat::Unspecified | v1::SignatureFormat::Der) => SignatureFormat::Der,
+        Ok(v1::SignatureFormat::Jws) => SignatureFormat::Jws,
+        Err(_) => return Err(bad_field("format", "must be DER or JWS")),
+    };
+    Ok(SignVersionRequest { sign: sign(v1::SignRequest { name, data, digest, read })?, version, format })
 }
 
 pub(in crate::api) fn sign_done((signed, revision): (Signed, u64)) -> v1::SignResponse {
@@ -48,4 +59,12 @@ pub(in crate::api) fn get_public_key(req: v1::GetPublicKeyRequest) -> Parsed<Key
 pub(in crate::api) fn get_public_key_done((key, revision): (PublicKey, u64)) -> v1::GetPublicKeyResponse {
     let pem = pem::encode_config(&Pem::new("PUBLIC KEY", key.der), EncodeConfig::new().set_line_ending(LineEnding::LF));
     v1::GetPublicKeyResponse { pem, algorithm: key.algorithm as i32, version: key.version, revision }
+}
+
+pub(in crate::api) fn get_public_key_set(req: v1::GetPublicKeySetRequest) -> Parsed<(KeyName, ReadOptions)> {
+    Ok((key_name(&req.name)?, read(req.read)))
+}
+
+pub(in crate::api) fn get_public_key_set_done((set, revision): (PublicKeySet, u64)) -> v1::GetPublicKeySetResponse {
+    v1::GetPublicKeySetResponse { jwks: set.jwks, primary_version: set.primary, revision }
 }

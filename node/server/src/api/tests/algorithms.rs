@@ -41,7 +41,11 @@ pub(super) use call;
 impl TestNode {
     /// Here `app` has every right to every key.
     pub(super) async fn with_all_rights() -> TestNode {
-        let node = TestNode::found().await;
+        TestNode::with_all_rights_and(|config| config).await
+    }
+
+    pub(super) async fn with_all_rights_and(adjust: impl FnOnce(NodeConfig) -> NodeConfig) -> TestNode {
+        let node = TestNode::found_with(adjust).await;
         let keys = vec![v1::KeyGrant {
             key: key("*"),
             encrypt: true,
@@ -60,7 +64,7 @@ impl TestNode {
         node
     }
 
-    async fn make(&self, name: &str, algorithm: Algorithm) {
+    pub(super) async fn make(&self, name: &str, algorithm: Algorithm) {
         let exportable = algorithm.check(Purpose::Unwrap).is_err();
         call!(
             self.admin,

@@ -10,6 +10,7 @@ mod health;
 mod key_lifecycle;
 mod pipeline;
 mod search;
+mod signing_keys;
 mod unreadable;
 
 use super::Connection;

@@ -1,0 +1,67 @@
+//! `claviger key rotate` and `key prepare`, and what each means for the users of the key.
+
+use super::{Named, fills_up, full, shown};
+use crate::clock;
+use crate::display::{primary_version, unix_ms};
+use crate::failure::Failure;
+use crate::output::{Report, warn};
+use crate::settings::Settings;
+use claviger_client::v1;
+use claviger_core::algorithm::{Algorithm, Purpose};
+use claviger_core::time::UnixMs;
+
+pub const ROTATE_EXAMPLES: &str = "\
+Adds a version, which encrypts and signs from now on. Older versions still decrypt and verify, and sign with `claviger sign \
+--version`. A signing key with a next version (`claviger key prepare`) moves on to that one, and gets another next version.
+
+Examples:
+  claviger key rotate invoices";
+pub const PREPARE_EXAMPLES: &str = "\
+The next version does not sign yet, so its public key can reach all verifiers first. From then on each rotation makes the next \
+version the primary one and prepares another, and the key can be rotated by schedule.
+
+Examples:
+  claviger key prepare tokens
+  claviger key public tokens --format jwks > jwks.json
+  claviger key update tokens --rotate-every 30";
+
+/// Verifiers commonly keep a key set for up to this long, in milliseconds.
+const KEY_SET_CACHED_MS: u64 = 3_600_000;
+
+pub async fn rotate(ask: &Named, settings: &Settings) -> Result<Report, Failure> {
+    let answer = settings.patient_client()?.rotate_key(&full(ask, settings)?).await?;
+    if let Some(key) = &answer.key {
+        [fills_up(key), signing_warning(key, clock::now())].into_iter().flatten().for_each(|line| warn(&line));
+    }
+    shown(answer.key, answer.revision)
+}
+
+pub async fn prepare(ask: &Named, settings: &Settings) -> Result<Report, Failure> {
+    let answer = settings.patient_client()?.prepare_key_version(&full(ask, settings)?).await?;
+    let next = answer.key.as_ref().and_then(|key| key.versions.last()).map_or(0, |newest| newest.number);
+    let mut report = shown(answer.key, answer.revision)?;
+    report.json["next_version"] = next.into();
+    report.text +=
+        &format!("\nversion {next} signs after the next rotation: give its public key to all verifiers before that");
+    Ok(report)
+}
+
+/// For a signing key that was just rotated: a warning if its primary version has not changed, or if verifiers may not know it.
+fn signing_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
+    Algorithm::from_number(key.algorithm)?.check(Purpose::Sign).ok()?;
+    let (primary, newest) = (primary_version(key)?, key.versions.last()?.number);
+    if newest > primary.number.saturating_add(1) {
+        return Some(format!(
+            "version {} is still the primary one, because the next version was not enabled. Version {newest} is the next one now: \
+             publish it, then rotate again",
+            primary.number
+        ));
+    }
+    (now.since_ms(unix_ms(primary.create_time.as_ref())) < KEY_SET_CACHED_MS).then(|| {
+        format!(
+            "version {} signs from now on, and is less than an hour old. Until all verifiers know it, sign with an older one: \
+             `claviger sign --version N`",
+            primary.number
+        )
+    })
+}

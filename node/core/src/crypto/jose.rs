@@ -1,0 +1,100 @@
+//! Public keys and signatures in the forms of JSON Web Tokens (RFC 7517, RFC 7518).
+
+use super::key_encoding::pair;
+use crate::algorithm::{Algorithm, Curve, Family, Hash, RsaScheme};
+use crate::name::KeyName;
+use data_encoding::BASE64URL_NOPAD;
+use pkcs8::SubjectPublicKeyInfoRef;
+use pkcs8::der::Decode;
+use pkcs8::der::asn1::UintRef;
+
+/// A SubjectPublicKeyInfo as a JSON Web Key (RFC 7518 §6, RFC 8037 §2). None for algorithms that have no such form.
+pub fn jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) -> Option<String> {
+    let raw = SubjectPublicKeyInfoRef::from_der(der).ok()?.subject_public_key.raw_bytes();
+    let text = |bytes: &[u8]| BASE64URL_NOPAD.encode(bytes);
+    let mut members: Vec<(&str, String)> = match algorithm.family() {
+        Family::Ed25519 => vec![("kty", "OKP".into()), ("crv", "Ed25519".into()), ("x", text(raw))],
+        Family::X25519 => vec![("kty", "OKP".into()), ("crv", "X25519".into()), ("x", text(raw))],
+        Family::Ecdsa(curve) | Family::Ecdh(curve) => {
+            let (x, y) = raw.strip_prefix(&[4])?.split_at_checked(raw.len() / 2)?;
+            let curve = if curve == Curve::P256 { "P-256" } else { "P-384" };
+            vec![("kty", "EC".into()), ("crv", curve.into()), ("x", text(x)), ("y", text(y))]
+        }
+        Family::Rsa(..) => {
+            let [n, e] = pair::<UintRef<'_>>(raw).ok()?.map(|number| text(number.as_bytes()));
+            vec![("kty", "RSA".into()), ("n", n), ("e", e)]
+        }
+        Family::Aes | Family::Hmac(_) | Family::MlDsa(_) | Family::MlKem768 | Family::MlKem1024 | Family::XWing => {
+            return None;
+        }
+    };
+    members.push(("kid", format!("{name}/versions/{version}")));
+    if let Some(alg) = jws_name(algorithm.family()) {
+        members.extend([("alg", alg.into()), ("use", "sig".into())]);
+    }
+    // Neither names of keys nor Base64 hold a character that JSON must escape.
+    let members: Vec<String> = members.iter().map(|(name, value)| format!("\"{name}\":\"{value}\"")).collect();
+    Some(format!("{{{}}}", members.join(",")))
+}
+
+fn jws_name(family: Family) -> Option<&'static str> {
+    Some(match family {
+        Family::Ed25519 => "EdDSA",
+        Family::Ecdsa(Curve::P256) => "ES256",
+        Family::Ecdsa(Curve::P384) => "ES384",
+        Family::Rsa(RsaScheme::Pss, _, Hash::Sha256) => "PS256",
+        Family::Rsa(RsaScheme::Pss, _, Hash::Sha512) => "PS512",
+        Family::Rsa(RsaScheme::Pkcs1, _, Hash::Sha256) => "RS256",
+        Family::Rsa(RsaScheme::Pkcs1, _, Hash::Sha512) => "RS512",
+        _ => return None,
+    })
+}
+
+/// The length of r and of s, in bytes. None unless the algorithm is ECDSA.
+fn scalar_bytes(algorithm: Algorithm) -> Option<usize> {
+    match algorithm.family() {
+        Family::Ecdsa(Curve::P256) => Some(32),
+        Family::Ecdsa(Curve::P384) => Some(48),
+        _ => None,
+    }
+}
+
+/// A signature as a JWT holds it (RFC 7518 §3.4). Only those of ECDSA change; None if such a one is not in DER.
+pub fn signature_to_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
+    let Some(width) = scalar_bytes(algorithm) else { return Some(signature.to_vec()) };
+    let mut fixed = Vec::with_capacity(2 * width);
+    for number in pair::<UintRef<'_>>(signature).ok()? {
+        fixed.extend(std::iter::repeat_n(0, width.checked_sub(number.as_bytes().len())?));
+        fixed.extend_from_slice(number.as_bytes());
+    }
+    Some(fixed)
+}
+
+/// An ECDSA signature of a JWT in DER. None for every other signature.
+pub fn signature_from_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
+    let width = scalar_bytes(algorithm).filter(|width| signature.len() == 2 * width)?;
+    if pair::<UintRef<'_>>(signature).is_ok() {
+        return None;
+    }
+    let mut numbers = Vec::new();
+    for number in signature.chunks(width) {
+        numbers.extend(super::key_encoding::to_der(&UintRef::new(number).ok()?)?);
+    }
+    // Two numbers of 48 bytes take 102 bytes at most, so the length has the short form.
+    Some([&[0x30, u8::try_from(numbers.len()).ok()?][..], &numbers].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_and_a_high_number_go_to_jws_and_back() {
+        let algorithm = Algorithm::EcSignP256Sha256;
+        let der = [&[0x30, 38, 2, 33, 0][..], &[0xff; 32], &[2, 1, 7]].concat();
+        let jws = [&[0xff; 32][..], &[0; 31], &[7]].concat();
+        assert_eq!(signature_to_jws(algorithm, &der), Some(jws.clone()));
+        assert_eq!(signature_from_jws(algorithm, &jws), Some(der.clone()));
+        assert_eq!([signature_to_jws(algorithm, &jws), signature_from_jws(algorithm, &der)], [None, None]);
+    }
+}
