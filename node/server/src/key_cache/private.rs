@@ -142,8 +142,18 @@ pub fn unwrap_key(
         Err(Error::InvalidRequest(_)) => return Err(unfit.into()),
         key => key?,
     };
-    let wrapping_key = key.use_private(access, key.record.encrypting().map_err(|_| unfit)?.number)?;
-    let encoded = key_wrap::unwrap(&wrapping_key, wrapped).ok_or("is damaged, or was wrapped for another wrapping key");
+    // A wrapped key does not name its version, and may have been wrapped before a rotation.
+    let versions = key.record.versions.iter().rev().map(|version| version.number);
+    let mut enabled = versions.filter(|number| key.record.decrypting(*number).is_ok()).peekable();
+    enabled.peek().ok_or(unfit)?;
+    let mut encoded = Err("is damaged, or was wrapped for another wrapping key, or for a version that is not enabled");
+    for number in enabled {
+        if let Some(unwrapped) = key_wrap::unwrap(&*key.private(access, number)?, wrapped) {
+            key.use_material(access, number)?;
+            encoded = Ok(unwrapped);
+            break;
+        }
+    }
     let secret = encoded.and_then(|encoded| key_encoding::decode(algorithm, &encoded));
     Ok(secret.map_err(|why| InvalidRequest::BadField("wrapped_key", why))?)
 }

@@ -180,6 +180,17 @@ fn each_export_waits_for_custodians_and_an_import_does_where_new_rights_do() {
         fs::write(&out, [200; 32]).unwrap();
         let import = ["key", "import", "known", path(&out), "--algorithm", "aes_256_gcm", "--wrapping-key", "wrapper"];
         approved(&cluster, &cluster.custodians[..2], &import).unwrap();
+
+        // An export for a wrapping key can still be imported after that key was rotated, until its version is disabled.
+        fs::write(&to, tool.must(&["key", "public", "wrapper"]).unwrap().stdout).unwrap();
+        fs::remove_file(&out).unwrap();
+        approved(&cluster, &cluster.custodians[..THRESHOLD], &export).unwrap();
+        tool.must(&["key", "rotate", "wrapper"]).unwrap();
+        let import =
+            |name| ["key", "import", name, path(&out), "--wrapped", "-a", "aes_256_gcm", "--wrapping-key", "wrapper"];
+        approved(&cluster, &cluster.custodians[..2], &import("moved")).unwrap();
+        tool.must(&["key", "disable", "wrapper", "--version", "1"]).unwrap();
+        assert!(tool.run(&import("late")).unwrap().stderr.contains("for a version that is not enabled"));
     });
 }
 
