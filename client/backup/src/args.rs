@@ -73,14 +73,15 @@ pub struct Making {
     /// How often a backup is made. With `once`: how often that is started, for the alert.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = interval)]
     pub every: Duration,
-    /// Keep every backup for so long. Without --keep and --keep-daily none is deleted for its age.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    /// Keep every backup for so long: days, or as 48h, 26w, 6months. The newest seven always stay. Without --keep and
+    /// --keep-daily none is deleted for its age.
+    #[arg(long, value_name = "TIME", value_parser = keep)]
     keep: Option<Duration>,
     /// Keep the last backup of each day for so long.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = keep_daily)]
     keep_daily: Option<Duration>,
     /// Once newer shares open the backups, delete those that only older shares open, after so long.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = days_or_time)]
     old_shares: Option<Duration>,
     /// Write metrics for node_exporter into this file, which should end in .prom.
     #[arg(long, value_name = "FILE")]
@@ -142,10 +143,52 @@ fn interval(text: &str) -> Result<Duration, String> {
     if time < Duration::from_secs(60) { Err("wanted a minute or more".into()) } else { Ok(time) }
 }
 
+/// A bare number means days. `m` is refused unless hours or seconds stand beside it: here it means minutes, and to restic months.
+fn days_or_time(text: &str) -> Result<Duration, String> {
+    if let Ok(days) = text.trim().parse::<u32>() {
+        return Ok(DAY * days);
+    }
+    let units: Vec<&str> = text.split(|c: char| !c.is_ascii_alphabetic()).collect();
+    if units.contains(&"m") && !units.iter().any(|unit| unit.starts_with(['h', 's'])) {
+        return Err("`m` could mean minutes or months; write `months` or `min`, or a number of days".into());
+    }
+    humantime::parse_duration(text).map_err(|_| "wanted a number of days, or a time such as 48h, 26w or 6months".into())
+}
+
+fn keep(text: &str) -> Result<Duration, String> {
+    let time = days_or_time(text)?;
+    if time.is_zero() {
+        Err("0 would keep nothing; to keep all backups, leave out --keep and --keep-daily".into())
+    } else {
+        Ok(time)
+    }
+}
+
+fn keep_daily(text: &str) -> Result<Duration, String> {
+    let time = keep(text)?;
+    if time < DAY { Err("wanted a day or more, such as 35 or 35d".into()) } else { Ok(time) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use clap::CommandFactory;
+
+    #[test]
+    fn refuses_times_that_would_delete_backups_by_a_slip() {
+        for (text, seconds) in
+            [("35", 35 * 86_400), ("48h", 48 * 3_600), ("1h30m", 5_400), ("90min", 5_400), ("6M", 6 * 2_630_016)]
+        {
+            assert_eq!(keep(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+        for (text, advice) in
+            [("6m", "months"), ("1y 6m", "months"), ("0", "leave out"), ("0d", "leave out"), ("1d 5", "of days")]
+        {
+            assert!(keep(text).unwrap_err().contains(advice) && keep_daily(text).is_err(), "{text}");
+        }
+        assert!(keep_daily("35sec").is_err() && keep_daily("24h").is_ok() && days_or_time("6m").is_err());
+        assert_eq!(days_or_time("0"), Ok(Duration::ZERO), "backups for old shares may go at once");
+    }
 
     #[test]
     fn every_example_can_be_typed() {

@@ -1,6 +1,6 @@
 //! Decides from the names alone which backups can be deleted.
 //!
-//! Ages are measured from the new backup, and only days with a backup count. So neither a pause nor a clock that runs
+//! Ages are measured from the new backup, only days with a backup count, and the newest seven stay. So neither a pause nor a clock that runs
 //! ahead deletes old backups before new ones have replaced them.
 //!
 //! A recovery or old disks can take a cluster back to an earlier state. Then only the last backup before that contains
@@ -11,6 +11,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const DAY_SECONDS: u64 = 86_400;
+/// So many of the newest backups are never deleted for their age.
+const NEWEST_KEPT: usize = 7;
 
 /// Which backups are kept. Without any rule, all are.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,6 +28,18 @@ pub struct Retention {
 impl Retention {
     /// The backups in `all` that can be deleted now. Never `made` itself, and none with a later time than `made`.
     pub fn expired<'a>(&self, made: &BackupName, all: &'a [BackupName]) -> Vec<&'a BackupName> {
+        let older: BTreeSet<&BackupName> = all.iter().filter(|name| *name < made).collect();
+        let newest: Vec<&BackupName> = older.into_iter().rev().take(NEWEST_KEPT - 1).collect();
+        let mut expired = self.beyond_the_rules(made, all);
+        expired.retain(|name| !newest.contains(name) || self.outlived_its_shares(name, made, all));
+        expired
+    }
+
+    pub fn deletes(&self) -> bool {
+        self.every.is_some() || self.days.is_some() || self.old_shares.is_some()
+    }
+
+    fn beyond_the_rules<'a>(&self, made: &BackupName, all: &'a [BackupName]) -> Vec<&'a BackupName> {
         let (age, last_of_days) = (|name: &BackupName| made.seconds - name.seconds, self.last_of_days(made, all));
         let lost = around_falls(made, all);
         let earlier = all.iter().filter(|name| name.seconds <= made.seconds && *name != made && !lost.contains(name));
@@ -97,9 +111,10 @@ mod tests {
             (Retention { every: hours(48), ..none }, &[100, 90, 61, 60]),
             // Midnights are 12, 36, 60 and 84 hours before noon, so the last backups of these days were made 0, 13, 37,
             // 61 and 90 hours before.
-            (Retention { days: Some(3), ..none }, &[100, 90, 61, 60, 36, 12, 11, 2, 1]),
-            (Retention { every: hours(2), days: Some(4), ..none }, &[100, 90, 60, 36, 12, 11]),
-            (Retention { every: hours(0), ..none }, &[100, 90, 61, 60, 37, 36, 13, 12, 11, 2, 1]),
+            (Retention { days: Some(3), ..none }, &[100, 90, 61, 60]),
+            (Retention { every: hours(2), days: Some(4), ..none }, &[100, 90, 60]),
+            // The newest seven stay.
+            (Retention { every: hours(1), ..none }, &[100, 90, 61, 60, 37]),
         ] {
             assert_eq!(gone(rules, &all, |_| 1), expected, "{rules:?}");
         }
@@ -126,7 +141,7 @@ mod tests {
         // Old disks came back 60 hours ago. 40 hours ago custodians let an old survivor recover the cluster.
         let all =
             [at(80, 1, 10), at(70, 1, 50), at(60, 1, 20), at(50, 1, 60), at(40, 2, 55), at(30, 2, 70), made.clone()];
-        let gone = rules.expired(&made, &all);
+        let gone = rules.beyond_the_rules(&made, &all);
         assert_eq!(gone, [&all[0], &all[5]]);
     }
 
@@ -136,6 +151,9 @@ mod tests {
         let year = 365 * 24;
         let daily: Vec<u64> = (0..30).map(|day| year + day * 24).collect();
         assert!(gone(rules, &daily, |_| 1).is_empty());
+        let hourly: Vec<u64> = (72..80).collect();
+        let after_a_pause = gone(Retention { every: hours(48), ..Retention::default() }, &hourly, |_| 1);
+        assert_eq!(after_a_pause, [78, 79]);
         let ahead = BackupName { seconds: NOON + 365 * DAY_SECONDS, ..made_before(0, 1) };
         let rules = Retention { every: hours(1), ..Retention::default() };
         assert!(rules.expired(&made_before(0, 1), &[ahead, made_before(0, 1)]).is_empty(), "one from the future stays");

@@ -43,12 +43,14 @@ async fn a_backup_lies_in_the_folder_as_it_was_sent_and_old_ones_go() {
     assert_eq!(fs::read(folder.path().join(made.name.to_string())).unwrap(), file);
     assert!(SystemTime::now().duration_since(made.name.time()).unwrap() < Duration::from_secs(60));
 
-    let old = crate::name::BackupName { seconds: made.name.seconds - 7_200, ..made.name.clone() };
-    fs::rename(folder.path().join(made.name.to_string()), folder.path().join(old.to_string())).unwrap();
+    fs::remove_file(folder.path().join(made.name.to_string())).unwrap();
+    let old = |hours: u64| crate::name::BackupName { seconds: made.name.seconds - hours * 3_600, ..made.name.clone() };
+    (2..=8).for_each(|hours| fs::write(folder.path().join(old(hours).to_string()), "").unwrap());
     fs::write(folder.path().join("letter.txt"), "no backup").unwrap();
     let again = keep(&file, &to).await.unwrap();
     assert_eq!(again.deleted, 1);
-    assert_eq!(to.list().await.unwrap(), [(again.name, file.len() as u64)]);
+    let left = to.list().await.unwrap();
+    assert_eq!((left.len(), &left[0].0, &left[6]), (7, &old(7), &(again.name, file.len() as u64)));
     assert!(folder.path().join("letter.txt").exists());
 }
 

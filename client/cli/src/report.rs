@@ -83,6 +83,11 @@ impl Evidence {
     /// Also returns whether the audit records of all members were read.
     pub async fn gather(client: &Client, since: &str) -> Result<(Evidence, Result<(), Failure>), Failure> {
         let made = clock::now();
+        if since.ends_with('m') {
+            crate::output::warn(&format!(
+                "--since {since} means minutes, not months; for a longer period give days, such as 180d"
+            ));
+        }
         let since = unix_ms(Some(&instant(since, "--since", made)?));
         if since >= made {
             return Err(Failure::new(format!("--since must be in the past; it is {made} now")));
