@@ -598,3 +598,16 @@ tests:
                 Callers reject the node once tls.clients expires, and peers reject it once tls.peers expires. A node with an expired
                 certificate cannot restart. Renew it now: `claviger cert renew`; `claviger cert show` describes a file. If
                 the file is already new, the node could not read it: `journalctl -u clavigerd` says why.
+
+  - name: backups that cannot be deleted fire after a day
+    interval: 1m
+    input_series:
+      - { series: 'claviger_backup_undeleted{to="s3://keys/prod"}', values: "3+0x1500" }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="ClavigerBackupsNotDeleted", alertstate="firing"})
+        eval_time: 23h
+        exp_samples: []
+      - expr: count(ALERTS{alertname="ClavigerBackupsNotDeleted", alertstate="firing"})
+        eval_time: 25h
+        exp_samples:
+          - value: 1

@@ -549,3 +549,13 @@ groups:
           summary: "Claviger's audit logs are not all searched for unusual use"
           description: >-
             Its timer does not run, or cannot read the log of every node. Run `claviger audit unusual` by hand: it says which.
+      - alert: ClavigerBackupsNotDeleted
+        expr: claviger_backup_undeleted > 0
+        for: 1d
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} old backups of Claviger in {{ $labels.to }} cannot be deleted"
+          description: >-
+            They take room, and replaced shares still open them. `journalctl -u claviger-backup` says why. If the bucket forbids
+            deletion on purpose, leave out --keep, --keep-daily and --old-shares.

@@ -27,8 +27,10 @@ pub struct Backup {
     pub later: Option<BackupName>,
     /// Number of deleted backups.
     pub deleted: usize,
-    /// Why a backup that is too old could not be deleted.
-    pub undeleted: Option<Failure>,
+    /// For each backup that is too old and could not be deleted, the reason.
+    pub undeleted: Vec<Failure>,
+    /// True if the bucket keeps versions, so that a deleted backup can still be fetched.
+    pub versioned: bool,
 }
 
 /// The pieces of a snapshot as a node sends them. The request is sent when the first piece is wanted.
@@ -105,17 +107,17 @@ pub async fn keep(
         return Err(Failure::at(to.place(other), "this backup is of another cluster")
             .next("give each cluster a folder of its own: --to"));
     }
-    to.put(&name, &spool).await?;
+    let versioned = to.put(&name, &spool).await?;
     let bytes = read_back(to, &name, &sent).await?;
     let later = before.iter().map(|(other, _)| other).filter(|other| other.progress() > name.progress());
     let later = later.max_by_key(|other| other.progress()).cloned();
-    let mut kept = Backup { name, bytes, later, deleted: 0, undeleted: None };
+    let mut kept = Backup { name, bytes, later, deleted: 0, undeleted: Vec::new(), versioned };
     if kept.later.is_none() {
         let before: Vec<_> = before.into_iter().map(|(name, _)| name).collect();
         for old in retention.expired(&kept.name, &before) {
             match to.delete(old).await {
                 Ok(()) => kept.deleted += 1,
-                Err(failure) => kept.undeleted = Some(failure),
+                Err(failure) => kept.undeleted.push(failure),
             }
         }
     }
@@ -133,8 +135,11 @@ async fn read_back(to: &Destination, name: &BackupName, sent: &Inspected) -> Res
     let there = match there.await {
         Ok(there) => there,
         Err(unread) => {
-            to.delete(name).await.ok(); // otherwise each retry leaves a file that looks like a backup
-            return Err(Failure { message: format!("uploaded, but not read back: {}", unread.message), ..unread });
+            // It stays: it is probably good, and may be the only backup of the newest keys.
+            return Err(Failure {
+                message: format!("uploaded and kept, but not read back: {}", unread.message),
+                ..unread
+            });
         }
     };
     let why = match there {

@@ -10,9 +10,13 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, ObjectStoreScheme, RetryConfig, WriteMultipart};
+use object_store::{
+    ClientOptions, ObjectStore, ObjectStoreExt, ObjectStoreScheme, PutResult, RetryConfig, WriteMultipart,
+};
 use std::fs::File;
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
@@ -66,6 +70,14 @@ pub struct Destination {
     folder: Path,
     /// As it was given, for messages.
     given: String,
+    kind: Kind,
+}
+
+enum Kind {
+    /// With the device that it was on when it was opened.
+    Folder { path: PathBuf, device: u64 },
+    /// `names_versions`: an upload gets a version only if the bucket keeps versions. Google gives one to every object.
+    Bucket { names_versions: bool },
 }
 
 impl Destination {
@@ -107,16 +119,36 @@ impl Destination {
             }
             _ => Err(unknown()),
         }?;
-        Ok(Destination { store: store.map_err(|e| refused(to, &e))?, folder, given: to.trim_end_matches('/').into() })
+        let kind = Kind::Bucket { names_versions: scheme != ObjectStoreScheme::GoogleCloudStorage };
+        Ok(Destination {
+            store: store.map_err(|e| refused(to, &e))?,
+            folder,
+            given: to.trim_end_matches('/').into(),
+            kind,
+        })
     }
 
     /// The folder must exist: if its disk is not mounted, a new folder would be on another disk.
     fn folder(given: &str, path: impl AsRef<std::path::Path>) -> Result<Destination, Failure> {
-        if !path.as_ref().is_dir() {
-            return Err(Failure::at(given, "there is no such folder").next("create it, or mount the disk that has it"));
-        }
+        let kind = Kind::Folder { path: path.as_ref().to_owned(), device: device_of(given, path.as_ref())? };
         let store = LocalFileSystem::new_with_prefix(path).map_err(|e| refused(given, &e))?.with_fsync(true);
-        Ok(Destination { store: Arc::new(store), folder: Path::default(), given: given.trim_end_matches('/').into() })
+        Ok(Destination {
+            store: Arc::new(store),
+            folder: Path::default(),
+            given: given.trim_end_matches('/').into(),
+            kind,
+        })
+    }
+
+    /// Fails if a folder has vanished since it was opened: `object_store` would make it again, on the wrong disk.
+    fn check_in_place(&self) -> Result<(), Failure> {
+        let Kind::Folder { path, device } = &self.kind else { return Ok(()) };
+        // A disk that was mounted again may have another number, but it has the file of earlier backups.
+        if device_of(&self.given, path)? != *device && !path.join(PEERS).exists() {
+            return Err(Failure::at(&self.given, "is now on another disk, which has no backups")
+                .next("mount the disk that has them; or start the program again, to use this one"));
+        }
+        Ok(())
     }
 
     /// The place of a backup, for messages.
@@ -126,6 +158,7 @@ impl Destination {
 
     /// All backups with their lengths in bytes, the oldest first.
     pub async fn list(&self) -> Result<Vec<(BackupName, u64)>, Failure> {
+        self.check_in_place()?;
         let listed = self.store.list_with_delimiter(Some(&self.folder)).await.map_err(|e| refused(&self.given, &e))?;
         let backup = |object: object_store::ObjectMeta| Some((object.location.filename()?.parse().ok()?, object.size));
         let mut backups: Vec<(BackupName, u64)> = listed.objects.into_iter().filter_map(backup).collect();
@@ -133,8 +166,13 @@ impl Destination {
         Ok(backups)
     }
 
-    /// Uploads a file. The backup becomes visible only when it is complete.
-    pub async fn put(&self, name: &BackupName, mut file: &File) -> Result<(), Failure> {
+    /// Uploads a file. The backup becomes visible only when it is complete. True if the bucket keeps versions.
+    pub async fn put(&self, name: &BackupName, mut file: &File) -> Result<bool, Failure> {
+        self.check_in_place()?;
+        let is_versioned = |put: PutResult| {
+            matches!(self.kind, Kind::Bucket { names_versions: true })
+                && put.version.is_some_and(|version| version != "null")
+        };
         let failed = |e| refused(self.place(name), &e);
         let path = self.folder.clone().join(name.to_string());
         let upload = self.store.put_multipart(&path).await.map_err(failed)?;
@@ -144,7 +182,7 @@ impl Destination {
             let read = (&mut file).take(PART_BYTES as u64).read_to_end(&mut part);
             let ready = upload.wait_for_capacity(PARTS_AT_ONCE).await;
             let failure = match (read, ready) {
-                (Ok(0), Ok(())) => return upload.finish().await.map(drop).map_err(failed),
+                (Ok(0), Ok(())) => return upload.finish().await.map(is_versioned).map_err(failed),
                 (Ok(_), Ok(())) => {
                     upload.put(part.into());
                     continue;
@@ -171,6 +209,7 @@ impl Destination {
 
     /// Saves the addresses of the nodes, in place of the earlier ones.
     pub async fn put_peers(&self, peers: String) -> Result<(), Failure> {
+        self.check_in_place()?;
         let put = self.store.put(&self.folder.clone().join(PEERS), peers.into()).await;
         put.map(drop).map_err(|e| refused(self.place(PEERS), &e))
     }
@@ -180,4 +219,10 @@ impl Destination {
         let bytes = self.store.get(&self.folder.clone().join(PEERS)).await.ok()?.bytes().await.ok()?;
         String::from_utf8(bytes.into()).ok()
     }
+}
+
+fn device_of(given: &str, folder: &std::path::Path) -> Result<u64, Failure> {
+    let found = folder.metadata().ok().filter(std::fs::Metadata::is_dir);
+    let missing = || Failure::at(given, "there is no such folder").next("create it, or mount the disk that has it");
+    found.map(|folder| folder.dev()).ok_or_else(missing)
 }

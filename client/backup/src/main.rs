@@ -124,7 +124,17 @@ async fn make(making: &Making, to: &Destination) -> Result<Backup, Failure> {
         made.bytes,
         made.deleted
     ));
-    made.undeleted.iter().for_each(warn);
+    if let Some(first) = made.undeleted.first() {
+        let message = format!("old backups that could not be deleted: {}. {}", made.undeleted.len(), first.message);
+        warn(&Failure { message, next: first.next.clone() });
+    }
+    if made.versioned && making.retention().deletes() {
+        let why = "keeps versions, so a deleted backup can still be fetched, and old shares still open it";
+        warn(
+            &Failure::at(&making.place.to, why)
+                .next("give the bucket a lifecycle rule that expires noncurrent versions"),
+        );
+    }
     if let Some(later) = &made.later {
         let why = format!(
             "is of a later state than this one: {}. The cluster went back in time; nothing was deleted",

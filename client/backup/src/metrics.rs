@@ -14,19 +14,21 @@ pub struct Metrics {
     bytes: u64,
     revision: u64,
     failures: u64,
+    undeleted: u64,
     went_back: u64,
     interval: u64,
 }
 
 impl Metrics {
     /// Name, type, description and value of each metric.
-    fn rows(&mut self) -> [(&'static str, &'static str, &'static str, &mut u64); 6] {
+    fn rows(&mut self) -> [(&'static str, &'static str, &'static str, &mut u64); 7] {
         let said = "When the newest good backup was made";
         [
             ("claviger_backup_last_success_timestamp_seconds", "gauge", said, &mut self.last_success),
             ("claviger_backup_last_success_bytes", "gauge", "Its length", &mut self.bytes),
             ("claviger_backup_last_success_revision", "gauge", "The revision of the state in it", &mut self.revision),
             ("claviger_backup_failures_total", "counter", "Backups that failed", &mut self.failures),
+            ("claviger_backup_undeleted", "gauge", "Old backups whose deletion failed last time", &mut self.undeleted),
             ("claviger_backup_went_back", "gauge", "1 if there is a backup of a later state", &mut self.went_back),
             ("claviger_backup_interval_seconds", "gauge", "How often a backup should be made", &mut self.interval),
         ]
@@ -42,6 +44,7 @@ impl Metrics {
             Ok(made) => {
                 (metrics.last_success, metrics.bytes, metrics.revision) =
                     (made.name.seconds, made.bytes, made.name.revision);
+                metrics.undeleted = made.undeleted.len() as u64;
                 metrics.went_back = made.later.is_some().into();
             }
         }
@@ -81,7 +84,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("claviger.prom");
         let name: BackupName = "2027-01-03T04-00-00Z.c8d2c5f0a.g1.r123456.s2.snapshot".parse().unwrap();
-        let made = Backup { name: name.clone(), bytes: 600, later: Some(name), deleted: 0, undeleted: None };
+        let made = Backup {
+            name: name.clone(),
+            bytes: 600,
+            later: Some(name),
+            deleted: 0,
+            undeleted: vec![Failure::at("old", "denied")],
+            versioned: false,
+        };
         let (hour, failure) = (Duration::from_secs(3_600), Failure::at("x", "y"));
         Metrics::update(&file, "/a \"b\"", hour, Ok(&made)).unwrap();
         Metrics::update(&file, "/a \"b\"", hour, Err(&failure)).unwrap();
@@ -92,6 +102,7 @@ mod tests {
             bytes: 600,
             revision: 123_456,
             failures: 1,
+            undeleted: 1,
             went_back: 1,
             interval: 3_600,
         };

@@ -16,6 +16,8 @@ pub enum Answer {
     Silent,
     /// The object with one flipped bit.
     Flipped,
+    /// As a bucket with versions would respond.
+    Versioned,
 }
 
 /// Runs until the test process ends.
@@ -68,7 +70,9 @@ fn serve(mut stream: TcpStream, held: &Mutex<Held>, answer: &impl Fn(&str) -> An
     }
     let mut body = vec![0; length];
     reader.read_exact(&mut body).unwrap();
-    let (status, body) = match answer(&first) {
+    let answer = answer(&first);
+    let version = if matches!(answer, Answer::Versioned) { "x-amz-version-id: 3HL4kqtJ\r\n" } else { "" };
+    let (status, body) = match answer {
         Answer::Gone => return None,
         Answer::Silent => {
             drop(reader.read(&mut [0]));
@@ -78,7 +82,7 @@ fn serve(mut stream: TcpStream, held: &Mutex<Held>, answer: &impl Fn(&str) -> An
             let secret = "<StringToSign>secret</StringToSign>";
             (status, format!("<Error><Code>{code}</Code><Message>no</Message>{secret}</Error>").into_bytes())
         }
-        Answer::Good => (200, done(&first, &body, &mut held.lock().unwrap())),
+        Answer::Good | Answer::Versioned => (200, done(&first, &body, &mut held.lock().unwrap())),
         Answer::Flipped => {
             let mut object = done(&first, &body, &mut held.lock().unwrap());
             object[200_000] ^= 1;
@@ -86,7 +90,7 @@ fn serve(mut stream: TcpStream, held: &Mutex<Held>, answer: &impl Fn(&str) -> An
         }
     };
     let head = "etag: \"x\"\r\nlast-modified: Sun, 03 Jan 2027 04:00:00 GMT\r\nconnection: close";
-    write!(stream, "HTTP/1.1 {status} x\r\n{head}\r\ncontent-length: {}\r\n\r\n", body.len()).unwrap();
+    write!(stream, "HTTP/1.1 {status} x\r\n{version}{head}\r\ncontent-length: {}\r\n\r\n", body.len()).unwrap();
     stream.write_all(&body).unwrap();
     Some(())
 }

@@ -183,3 +183,35 @@ async fn refuses_a_bucket_that_is_too_slow() {
     assert!(said(&failure).contains("too slow"), "{failure}");
     assert!(storage.object().is_none());
 }
+
+#[tokio::test]
+async fn refuses_a_folder_that_has_vanished_and_does_not_make_it_again() {
+    let disk = tempfile::tempdir().unwrap();
+    let folder = disk.path().join("backups");
+    fs::create_dir(&folder).unwrap();
+    let (file, to) = (released(), Destination::open(folder.to_str().unwrap(), &[], false).unwrap());
+    keep(&file, &to).await.unwrap();
+    fs::rename(&folder, disk.path().join("unmounted")).unwrap();
+    let failure = keep(&file, &to).await.unwrap_err();
+    assert!(said(&failure).contains("mount the disk") && !folder.exists(), "{failure}");
+    fs::rename(disk.path().join("unmounted"), &folder).unwrap();
+    keep(&file, &to).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_upload_that_cannot_be_read_back_is_a_failure_and_stays() {
+    let storage =
+        Storage::start(
+            |line| if line.starts_with("GET /bucket/") { Answer::Refusal(503, "SlowDown") } else { Answer::Good },
+        );
+    let failure = keep(&released(), &bucket(&storage)).await.unwrap_err();
+    assert!(said(&failure).contains("uploaded and kept, but not read back"), "{failure}");
+    assert_eq!(storage.object().unwrap(), released());
+}
+
+#[tokio::test]
+async fn a_bucket_with_versions_is_noticed() {
+    let (plain, versioned) = (Storage::start(|_| Answer::Good), Storage::start(|_| Answer::Versioned));
+    assert!(!keep(&released(), &bucket(&plain)).await.unwrap().versioned);
+    assert!(keep(&released(), &bucket(&versioned)).await.unwrap().versioned);
+}
