@@ -3,6 +3,7 @@
 mod files;
 mod public;
 mod rotation;
+mod secret_file;
 mod transfer;
 mod versions;
 

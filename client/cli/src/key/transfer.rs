@@ -1,5 +1,6 @@
 //! `claviger key import` and `key export`.
 
+use super::secret_file::{self, SecretFormat};
 use super::{Named, algorithms, der_or_raw, full, pair, shown, unique};
 use crate::failure::Failure;
 use crate::files::{self, Readers};
@@ -17,12 +18,13 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 
 pub const IMPORT_EXAMPLES: &str = "\
-FILE holds a private key in PEM or DER, or the raw bytes of an AES or HMAC key. It is wrapped on this machine, so that only a node \
+FILE holds a private key in PEM or DER, or an AES or HMAC key: raw, or as --format says. It is wrapped on this machine, so that only a node \
 can read it. Importing under the name of an imported key adds a version.
 
 Examples:
   claviger key create wrapper --algorithm rsa_oaep_4096_sha256_aes_256
-  claviger key import releases private.pem --algorithm ec_sign_p256_sha256 --wrapping-key wrapper";
+  claviger key import releases private.pem --algorithm ec_sign_p256_sha256 --wrapping-key wrapper
+  claviger key import hooks key.hex --format hex -a hmac_sha256 --wrapping-key wrapper";
 pub const EXPORT_EXAMPLES: &str = "\
 Custodians must approve each export. To move a key to another cluster, give the public key of a wrapping key there.
 
@@ -43,6 +45,9 @@ pub struct Import {
     /// A key of the same tenant, with the algorithm rsa_oaep_4096_sha256_aes_256.
     #[arg(long, value_name = "KEY")]
     wrapping_key: String,
+    /// How FILE holds an AES or HMAC key. Required if FILE is text.
+    #[arg(long, value_name = "FORMAT", conflicts_with = "wrapped")]
+    format: Option<SecretFormat>,
     /// FILE is wrapped already, by `key export` or by an HSM.
     #[arg(long)]
     wrapped: bool,
@@ -80,7 +85,7 @@ pub async fn import(ask: Import, settings: &Settings) -> Result<Report, Failure>
         .map_err(|_| Failure::new("--version-id must be 56 hexadecimal digits"))?;
     let wrapped_key = match ask.wrapped {
         true => files::read(&ask.file, VALUE_BYTES_MAX)?.to_vec(),
-        false => wrap(&client, &wrapping_key, &read_key(&ask.file, ask.algorithm)?).await?,
+        false => wrap(&client, &wrapping_key, &read_key(&ask.file, ask.algorithm, ask.format)?).await?,
     };
     if ask.wrapped && version_id.is_empty() && ask.algorithm == Algorithm::Aes256Gcm {
         warn("without --version-id this key decrypts nothing that another cluster has encrypted with it");
@@ -99,15 +104,13 @@ pub async fn import(ask: Import, settings: &Settings) -> Result<Report, Failure>
 }
 
 /// Checks the key as a node would, so that the error can name the file.
-fn read_key(path: &Path, algorithm: Algorithm) -> Result<SecretBytes, Failure> {
+fn read_key(path: &Path, algorithm: Algorithm, format: Option<SecretFormat>) -> Result<SecretBytes, Failure> {
     let is_raw = algorithm.check(Purpose::PublicKey).is_err();
-    let mut bytes = if is_raw { files::read(path, VALUE_BYTES_MAX)? } else { der_or_raw(path, "PRIVATE KEY")? };
-    if is_raw && !bytes.is_empty() && bytes.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace()) {
-        warn(&format!(
-            "{} holds text, which is taken byte by byte, line ends too; decode it first if it is hexadecimal or Base64",
-            path.display()
-        ));
+    if !is_raw && format.is_some() {
+        return Err(Failure::new("--format is only for AES and HMAC keys")
+            .next("give other keys in PEM or DER, without --format"));
     }
+    let mut bytes = if is_raw { secret_file::read(path, format)? } else { der_or_raw(path, "PRIVATE KEY")? };
     let key = SecretBytes::take(std::mem::take(&mut *bytes));
     key_encoding::decode(algorithm, &key).map_err(|why| files::at(path, why))?;
     Ok(key)

@@ -24,8 +24,34 @@ pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes
             Ok(copy(scalar.as_ref()))
         }
         Family::Rsa(_, bits, _) => decode_rsa(bits, bytes),
-        _ => SeedForm::of(algorithm).and_then(|form| form.seed(bytes)).map(copy).ok_or(OTHER_KEY),
+        _ => {
+            let seed = SeedForm::of(algorithm).and_then(|form| form.seed(bytes)).map(copy).ok_or(OTHER_KEY)?;
+            let disagree = "is damaged: its seed does not belong to the rest of the key";
+            if halves_agree(algorithm, bytes, &seed).ok_or(OTHER_KEY)? { Ok(seed) } else { Err(disagree) }
+        }
     }
+}
+
+/// Only the seed is stored. Another tool may have used the public key or the expanded key beside it, so these must be the seed's.
+fn halves_agree(algorithm: Algorithm, der: &[u8], seed: &SecretBytes) -> Option<bool> {
+    let info = PrivateKeyInfoRef::from_der(der).ok()?;
+    let expanded = pair::<&OctetStringRef>(info.private_key.as_bytes()).ok().map(|[_, expanded]| expanded.as_bytes());
+    if info.public_key.is_none() && expanded.is_none() {
+        return Some(true);
+    }
+    let key = super::private::PrivateKey::parse(algorithm, seed)?;
+    let public = SubjectPublicKeyInfoRef::from_der(key.public_key()).ok()?.subject_public_key.raw_bytes();
+    let fits = |expanded: &[u8]| match algorithm.family() {
+        // Both keys begin with the same rho (FIPS 204 §7.2).
+        Family::MlDsa(_) => expanded.get(..32) == public.get(..32),
+        // It ends with the public key, its hash, and the second half of the seed (FIPS 203 §6.1).
+        Family::MlKem768 | Family::MlKem1024 => {
+            expanded.len().checked_sub(64).is_some_and(|end| expanded[..end].ends_with(public))
+                && expanded.ends_with(&seed.expose()[32..])
+        }
+        _ => false,
+    };
+    Some(info.public_key.is_none_or(|given| given.raw_bytes() == public) && expanded.is_none_or(fits))
 }
 
 /// The reverse of [`decode`]. None if `secret` is not of that algorithm.
@@ -120,4 +146,40 @@ pub(super) fn to_der(value: &impl Encode) -> Option<Vec<u8>> {
 
 fn copy(secret: &[u8]) -> SecretBytes {
     SecretBytes::take(secret.to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::crypto::private::PrivateKey;
+
+    fn public(algorithm: Algorithm, seed: &[u8]) -> Vec<u8> {
+        let key = PrivateKey::parse(algorithm, &copy(seed)).unwrap();
+        SubjectPublicKeyInfoRef::from_der(key.public_key()).unwrap().subject_public_key.raw_bytes().to_vec()
+    }
+
+    fn imports(algorithm: Algorithm, inner: &[u8], public: Option<&[u8]>) -> bool {
+        let mut info =
+            PrivateKeyInfoRef::new(SeedForm::of(algorithm).unwrap().identifier, OctetStringRef::new(inner).unwrap());
+        info.public_key = public.map(|public| BitStringRef::from_bytes(public).unwrap());
+        decode(algorithm, &SecretBytes::take(to_der(&info).unwrap())).is_ok()
+    }
+
+    fn both(seed: &[u8], expanded: &[u8]) -> Vec<u8> {
+        let inner = [seed, expanded].map(|half| to_der(&OctetStringRef::new(half).unwrap()).unwrap()).concat();
+        to_der(&AnyRef::new(pkcs8::der::Tag::Sequence, &inner).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn refuses_a_key_whose_halves_disagree() {
+        let (ed25519, kem, dsa) = (Algorithm::EcSignEd25519, Algorithm::MlKem768, Algorithm::PqSignMlDsa44);
+        for (other_half, good) in [(1, true), (2, false)] {
+            let inner = [&[0x04, 32][..], &[1; 32]].concat();
+            assert_eq!(imports(ed25519, &inner, Some(&public(ed25519, &[other_half; 32]))), good);
+            let expanded = [&[0; 1_152][..], &public(kem, &[other_half; 64]), &[0; 32], &[other_half; 32]].concat();
+            assert_eq!(imports(kem, &both(&[1; 64], &expanded), None), good);
+            let expanded = [&public(dsa, &[other_half; 32])[..32], &[0; 2_528]].concat();
+            assert_eq!(imports(dsa, &both(&[1; 32], &expanded), None), good);
+        }
+    }
 }

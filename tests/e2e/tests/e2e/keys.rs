@@ -48,7 +48,7 @@ fn openssl_agrees_with_imported_keys_and_weak_ones_are_refused() {
         &folder,
         r#"
         admin key create wrapper -a rsa_oaep_4096_sha256_aes_256
-        import() { admin key import "$1" "$2" -a "$1" --wrapping-key wrapper; }
+        import() { admin key import "$1" "$2" -a "$1" --wrapping-key wrapper "${@:3}"; }
         seq 100000 > long; echo text > short
         openssl genrsa -traditional -out rsa 2048
         openssl ecparam -name secp384r1 -genkey | sed 's/$/\r/' > p384
@@ -66,7 +66,8 @@ fn openssl_agrees_with_imported_keys_and_weak_ones_are_refused() {
         modulus=$(app key public rsa_sign_pss_2048_sha256 --format jwk | jq -r '.n + "=="' | basenc -d --base64url | basenc -w0 --base16)
         [ "Modulus=$modulus" = "$(openssl rsa -in rsa -noout -modulus)" ]
 
-        printf 0123456789abcdef0123456789abcdef > secret; import hmac_sha512 secret
+        printf 0123456789abcdef0123456789abcdef > secret
+        refused "holds text" import hmac_sha512 secret; import hmac_sha512 secret --format raw
         app sign -k hmac_sha512 short | base64 -d | cmp - <(openssl dgst -sha512 -binary -hmac "$(cat secret)" short)
         refused "more than 64 KiB" app sign -k hmac_sha512 long
         refused "would replace it" app sign -k hmac_sha512 short -o short
