@@ -124,13 +124,14 @@ tests:
     interval: 1m
     input_series:
       - { series: 'claviger_keys_rotation_overdue{job="claviger", cluster="acme", instance="node-1"}', values: "2+0x10 0+0x80" }
+      - { series: 'claviger_keys_unreadable{job="claviger", cluster="acme", instance="node-1"}', values: "1+0x10 0+0x80" }
       - { series: 'claviger_requests_total{job="claviger", cluster="acme", operation="Decrypt", outcome="destroy_scheduled"}', values: "_x5 1+0x85" }
     promql_expr_test:
-      - expr: count(ALERTS{alertname=~"ClavigerRotationOverdue|ClavigerKeyPendingDestructionUsed", alertstate="firing"})
+      - expr: count(ALERTS{alertname=~"ClavigerRotationOverdue|ClavigerKeysUnreadable|ClavigerKeyPendingDestructionUsed", alertstate="firing"})
         eval_time: 8m
         exp_samples:
-          - value: 2
-      - expr: ALERTS{alertname=~"ClavigerRotationOverdue|ClavigerKeyPendingDestructionUsed"}
+          - value: 3
+      - expr: ALERTS{alertname=~"ClavigerRotationOverdue|ClavigerKeysUnreadable|ClavigerKeyPendingDestructionUsed"}
         eval_time: 80m
         exp_samples: []
 

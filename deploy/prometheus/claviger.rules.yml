@@ -139,6 +139,16 @@ groups:
             attacker may have copied its disk: identify the node (`journalctl -u clavigerd`), remove it
             (`claviger operator remove`), then rotate the keys.
 
+      - alert: ClavigerKeysUnreadable
+        expr: claviger_keys_unreadable > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Claviger node {{ $labels.instance }} cannot read the records of {{ $value }} keys"
+          description: >-
+            These keys do not work at this node; all others are still rotated and destroyed by schedule. If only one node says so,
+            replace it. If all do, keep every backup: an older one may hold the only good copy.
+
       - alert: ClavigerRotationOverdue
         expr: claviger_keys_rotation_overdue > 0
         labels:

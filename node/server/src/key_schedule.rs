@@ -52,13 +52,20 @@ impl Walk<'_> {
     /// After a failure it changes nothing more, but goes on counting the keys that are overdue.
     async fn run(mut self) -> Result<(), Error> {
         let (service, mut after, mut overdue, mut served) = (self.service, None, 0, Ok(true));
+        let mut unreadable = 0;
         while !service.ledger.is_rehearsal() {
             let now = service.env.clock.now();
             let keys =
-                decide::keys_after(&service.seal.opened()?.txn_ctx(&service.ledger.view(), now), after, KEYS_AT_ONCE)?;
-            for (_, key) in &keys {
+                decide::keys_after(&service.seal.opened()?.txn_ctx(&service.ledger.view(), now), after, KEYS_AT_ONCE);
+            unreadable += keys.iter().filter(|(_, key)| key.is_err()).count() as i64;
+            for key in keys.iter().filter_map(|(_, key)| key.as_ref().ok()) {
                 if served.is_ok() && (key.is_rotation_due(now) || key.due_for_destruction(now).next().is_some()) {
                     served = self.serve(key, now).await;
+                    // A fault of one key must not stop the others.
+                    if let Err(Error::Internal(why)) = &served {
+                        tracing::error!(key = %key.id, %why, "a key cannot be rotated or destroyed by schedule");
+                        (served, unreadable) = (Ok(false), unreadable + 1);
+                    }
                 }
                 overdue += i64::from(served != Ok(true) && key.is_rotation_due(UnixMs(now.0.saturating_sub(DAY_MS))));
             }
@@ -69,6 +76,10 @@ impl Walk<'_> {
             runtime::sleep(STEP_EVERY).await;
         }
         service.metrics.rotation_overdue.set(overdue);
+        service.metrics.keys_unreadable.set(unreadable);
+        if unreadable > 0 {
+            tracing::error!(keys = unreadable, "the records of some keys cannot be read; the schedule skips them");
+        }
         served.map(drop)
     }
 

@@ -30,15 +30,15 @@ impl VoterClocks {
     }
 }
 
-/// Up to `limit` keys of all tenants, with the places of their records.
+/// Up to `limit` keys of all tenants, with the places of their records. One unreadable record does not hide the others.
 pub fn keys_after(
     txn_ctx: &TxnContext<'_>,
     after: Option<RecordKey>,
     limit: usize,
-) -> Result<Vec<(RecordKey, KeyRecord)>, InternalError> {
+) -> Vec<(RecordKey, Result<KeyRecord, InternalError>)> {
     let found = txn_ctx.view.all(Some(&after.unwrap_or(RecordKey::only(Table::Key))), limit);
     let keys = found.iter().take_while(|(place, _)| place.table == Table::Key);
-    keys.map(|(place, record)| Ok((*place, txn_ctx.sealed_records().value(place, record)?))).collect()
+    keys.map(|(place, record)| (*place, txn_ctx.sealed_records().value(place, record))).collect()
 }
 
 /// None if the key is not due. The next period begins now, so an outage of many periods causes one rotation.

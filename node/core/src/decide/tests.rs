@@ -595,3 +595,16 @@ proptest! {
         prop_assert_eq!(RequestRecord::from_bytes(&bytes), Ok(record));
     }
 }
+
+#[test]
+fn an_unreadable_key_record_does_not_hide_the_other_keys_from_the_schedule() {
+    let mut cluster = TestCluster::founded();
+    for key in ["a", "b", "c"] {
+        let created = decide(&mut cluster, Do::Create, key, TxnMetadata::default()).unwrap();
+        cluster.apply(&created.txn).unwrap();
+    }
+    let (first, _) = keys_after(&cluster.txn_ctx(), None, 1).swap_remove(0);
+    cluster.plant(first, b"no key");
+    let readable: Vec<bool> = keys_after(&cluster.txn_ctx(), None, 10).iter().map(|(_, key)| key.is_ok()).collect();
+    assert_eq!(readable, [false, true, true]);
+}

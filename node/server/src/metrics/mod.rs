@@ -37,6 +37,7 @@ pub struct Metrics {
     /// Peers that this node has given the root key at their request.
     pub reopened: Counter,
     pub rotation_overdue: Gauge,
+    pub keys_unreadable: Gauge,
     pub uses_waiting: Gauge,
     pub objects_exported: Counter,
     raft: RaftMetrics,
@@ -84,6 +85,8 @@ impl Metrics {
         let reopened = counter(registry, "peers_reopened", help);
         let help = "Keys whose rotation by schedule was more than a day late when this node last looked";
         let rotation_overdue = gauge(registry, "keys_rotation_overdue", help);
+        let help = "Keys that the schedule skipped when this node last looked, as their records cannot be read";
+        let keys_unreadable = gauge(registry, "keys_unreadable", help);
         let uses_waiting =
             gauge(registry, "keys_last_use_waiting", "Key versions whose first use of a day is not stored yet");
         let objects_exported = Counter::default();
@@ -101,6 +104,7 @@ impl Metrics {
             durations,
             reopened,
             rotation_overdue,
+            keys_unreadable,
             uses_waiting,
             objects_exported,
             raft,
