@@ -60,6 +60,7 @@ impl KnownCluster {
     pub fn compare(&self, identity: &Path, trust: Trust, begins: Option<u64>) -> Result<(), Failure> {
         let place = self.place(identity);
         let Some(newest) = self.links.len().checked_sub(1) else { return Ok(()) };
+        self.check_mandate(identity, trust, begins)?;
         let known = read(&place)?.filter(|_| !trust.rolled_back);
         let good = |seen: &Seen| begins.map_or_else(|| self.has(seen), |generation| seen.generation < generation);
         if known.as_ref().is_some_and(|seen| !good(seen)) {
@@ -87,6 +88,43 @@ impl KnownCluster {
             ));
         }
         Ok(())
+    }
+
+    /// Notes that the custodian signs a mandate for this generation. The nodes that it leaves out must then stay sealed: open, they
+    /// would be a second cluster, in which keys work that the first has disabled.
+    pub fn note_mandate(&self, identity: &Path, generation: u64) {
+        let place = self.place(identity).with_extension("signed");
+        if let Err(why) = files::replace(&place, format!("{generation}\n").as_bytes(), Readers::Anyone) {
+            warn(&format!(
+                "your signature could not be noted, so nothing keeps you from opening the nodes that leave: {}",
+                why.message
+            ));
+        }
+    }
+
+    /// Refuses a generation that the custodian has signed away. `--rolled-back` counts for one command: afterwards the guard holds again.
+    fn check_mandate(&self, identity: &Path, trust: Trust, begins: Option<u64>) -> Result<(), Failure> {
+        let place = self.place(identity).with_extension("signed");
+        if !place.exists() {
+            return Ok(());
+        }
+        let damaged = || at(&place, "is damaged: it should hold the generation of the last mandate that you signed");
+        let signed: u64 = files::text(&place, FILE_BYTES_MAX)?
+            .trim()
+            .parse()
+            .map_err(|_| damaged().next("remove it, and try again"))?;
+        if begins.unwrap_or(self.generation) >= signed || self.rehearsal || trust.rolled_back {
+            return Ok(());
+        }
+        let why = format!(
+            "your share was not used: you signed a mandate for generation {signed}, and these nodes are of the older generation {}",
+            self.generation
+        );
+        Err(Failure::new(why).next(format!(
+            "ask the operators. To get lost keys out of these nodes while no program reaches them, add --rolled-back. If that \
+             mandate was never carried out, remove {}",
+            place.display()
+        )))
     }
 
     /// True if the custodian has seen a newer state of the cluster.
@@ -166,6 +204,21 @@ mod tests {
     fn stand(generation: u64, links: &[u8]) -> KnownCluster {
         let links = links.iter().map(|link| Digest([*link; 32])).collect();
         KnownCluster::of(Lineage([7; 32]), generation, links, BTreeMap::new())
+    }
+
+    #[test]
+    fn refuses_a_generation_that_the_custodian_has_signed_away() {
+        let folder = tempfile::tempdir().unwrap();
+        let (identity, old) = (folder.path().join("alice.custodian"), stand(1, &[1]));
+        old.compare(&identity, TRUST, None).unwrap();
+        old.note_mandate(&identity, 2);
+        old.compare(&identity, TRUST, Some(2)).expect("the node that goes on");
+        let refused = old.compare(&identity, TRUST, None).unwrap_err();
+        assert!(refused.message.contains("you signed a mandate for generation 2"), "{}", refused.message);
+        old.compare(&identity, Trust { rolled_back: true }, None).unwrap();
+        let refused = old.compare(&identity, TRUST, None).expect_err("the flag counts once");
+        std::fs::remove_file(refused.next.unwrap().rsplit_once("remove ").unwrap().1).unwrap();
+        old.compare(&identity, TRUST, None).expect("the mandate was never carried out");
     }
 
     #[test]

@@ -128,6 +128,10 @@ pub async fn consent(
     };
     is_meant(&mandate, named)?;
     out.progress(&shown.text)?;
+    // Before it is sent: the signature counts even if the answer is lost.
+    if let Some(stand) = proven.stand().filter(|_| !mandate.is_rehearsal()) {
+        stand.note_mandate(identity, mandate.generation);
+    }
     let (digest, consent) = (mandate.digest(), private.agree(&mandate.digest(), &opened));
     let ask = v1::ConsentToRecoveryRequest { mandate: digest.to_bytes().into(), consent: Some(consent) };
     let recovery = node.consent_to_recovery(ask).await.map_err(not_asked)?.recovery.unwrap_or_default();

@@ -375,7 +375,8 @@ impl fmt::Display for Fatal {
             Fatal::RolledBack(what) => what.fmt(f),
             Fatal::Raft(why) => write!(f, "Raft stopped: {why}"),
             Fatal::Retired => f.write_str(
-                "this node was removed from its cluster: switch it off; its disk and its number cannot be used again",
+                "this node was removed from its cluster: switch it off; its disk and its number cannot be used again. If the \
+                 cluster went on by a mandate, keep this disk: it may hold changes that no other node has",
             ),
             Fatal::Torn { generation } => write!(
                 f,
