@@ -71,10 +71,11 @@ impl AuditLog {
     }
 }
 
-/// True if the record is of a call that needs no right, or that was refused.
+/// True if the record is of a call that needs no right, or that was refused. A call that has proposed a transaction is
+/// never cheap: it may have taken effect.
 fn is_cheap(record: &AuditRecord) -> bool {
     let rule = record.operation.and_then(Rule::of);
-    record.outcome != OutcomeWord::Ok || rule.is_some_and(|rule| rule.who == Who::Anyone)
+    record.txn.is_none() && (record.outcome != OutcomeWord::Ok || rule.is_some_and(|rule| rule.who == Who::Anyone))
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use claviger_core::txn::{Conflict, Outcome, Txn};
 use claviger_core::{buggify, mutation};
 use claviger_env::{entropy, runtime};
 use claviger_ledger::{ProposeFailed, Unknown};
+use tokio::sync::oneshot;
 
 /// How often a change is decided before its caller is told that others keep changing the same records.
 pub(super) const ATTEMPTS_MAX: usize = 64;
@@ -50,6 +51,7 @@ impl Replay for KeyRecord {
 }
 
 /// The outcome of one proposal.
+#[derive(Clone, Copy)]
 enum Settled {
     Accepted(Version),
     Again,
@@ -99,7 +101,7 @@ impl Service {
                     Settled::Again => continue,
                 },
             };
-            match self.settle(decision.txn).await? {
+            match settle_even_if_abandoned(ctx, decision.txn).await? {
                 Settled::Accepted(version) => {
                     ctx.reflects(version);
                     return Ok((decision.outcome, version));
@@ -190,6 +192,26 @@ impl Service {
             Settled::Again => None,
         })
     }
+}
+
+/// Settles a transaction in a task of its own. If the caller hangs up, the change may still take effect, and the audit record must
+/// say so.
+async fn settle_even_if_abandoned(ctx: &RequestContext, txn: Txn) -> Result<Settled, Error> {
+    let (service, abandoned, id) = (ctx.service.clone(), ctx.if_abandoned(), txn.id);
+    let (answer, answered) = oneshot::channel();
+    runtime::spawn(async move {
+        let settled = service.settle(txn).await;
+        // The send fails if the caller has hung up. It may also hang up later, while its answer waits for other nodes.
+        let _ = answer.send(settled.clone());
+        let Ok(ctx) = abandoned.await else { return };
+        let outcome = settled.and_then(|settled| match settled {
+            Settled::Accepted(version) => Ok(version),
+            Settled::Again => Err(UnavailableReason::Deadline.into()),
+        });
+        let outcome = outcome.map(|version| ctx.reflects(version));
+        drop(ctx.close(outcome).await);
+    });
+    answered.await.map_err(|_| UnavailableReason::Unknown(id))?
 }
 
 /// The stored result of the same request, if there is one.

@@ -19,6 +19,7 @@ use claviger_env::runtime::{self, Instant};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// How long after the answer a mutation writes the audit record.
 const RECORD_LATE: Duration = Duration::from_millis(100);
@@ -28,7 +29,8 @@ const HELD_UP: Duration = Duration::from_secs(5);
 /// Our own client stops waiting 100 ms before the deadline that it sends.
 const EARLIER: Duration = Duration::from_millis(300);
 
-/// A request without an answer yet. If it is dropped (the caller left, or its deadline passed), it is recorded with the outcome `Deadline`.
+/// A request without an answer yet. If it is dropped (the caller left, or its deadline passed), it is recorded with the outcome `Deadline`;
+/// or, if it has proposed a change, with the outcome of that.
 pub struct RequestContext {
     pub(super) service: Arc<Service>,
     operation: Operation,
@@ -53,6 +55,8 @@ struct Notes {
     /// Chunks of a stream that were sent.
     chunks: u64,
     proposed: Option<(TxnId, Digest)>,
+    /// Takes over the request if it is dropped: the task that learns the outcome of its transaction.
+    successor: Option<oneshot::Sender<RequestContext>>,
     revision: u64,
     rests_on: Option<AgeLimit>,
     /// True if the answer was made with the node's keys.
@@ -388,6 +392,13 @@ impl RequestContext {
         self.notes.lock().proposed = Some((txn, intent.intent_hash()));
     }
 
+    /// Yields this request if it is dropped without an audit record, for the receiver to close. Replaces an earlier receiver.
+    pub(super) fn if_abandoned(&self) -> oneshot::Receiver<RequestContext> {
+        let (successor, abandoned) = oneshot::channel();
+        self.notes.lock().successor = Some(successor);
+        abandoned
+    }
+
     /// Writes the audit records of requests that were computed together, in one batch. Requests with equal records share one. If the audit
     /// log cannot be written, each answer becomes an error.
     pub(crate) async fn close_together<T>(service: &Service, made: &mut [Made<T>]) {
@@ -551,7 +562,25 @@ impl RequestContext {
 
 impl Drop for RequestContext {
     fn drop(&mut self) {
-        if !self.closed {
+        if self.closed {
+            return;
+        }
+        if let Some(successor) = self.notes.get_mut().successor.take() {
+            let (service, caller, notes) =
+                (self.service.clone(), self.caller.clone(), Mutex::new(std::mem::take(self.notes.get_mut())));
+            let (operation, came) = (self.operation, self.came);
+            // If the task is gone, the moved request is dropped here, and recorded as below.
+            drop(successor.send(RequestContext {
+                service,
+                operation,
+                caller,
+                notes,
+                came,
+                due: None,
+                confirmation: None,
+                closed: false,
+            }));
+        } else {
             let late: Result<(), Error> = Err(UnavailableReason::Deadline.into());
             self.service.audit_log.write_down_late(self.records(OutcomeWord::of(&late)), self.service.now());
             self.took(self.service.now());

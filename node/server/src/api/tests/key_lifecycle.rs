@@ -211,3 +211,35 @@ fn refuses_new_formats_while_a_member_cannot_read_them() {
         assert!(recorded.all(|operation| operation.feature_level() <= FeatureLevel(3)));
     });
 }
+
+#[test]
+fn a_change_whose_caller_hangs_up_is_recorded_with_its_outcome() {
+    simulate(async {
+        let node = TestNode::found().await;
+        node.create("k").await;
+        let mut unanswered_rotations = 0;
+        // The caller hangs up after each number of turns of the runtime, until it is answered first.
+        for turns in 1.. {
+            let before = node.get("k").await.primary_version;
+            let hang_up = async {
+                for _ in 0..turns {
+                    runtime::yield_now().await;
+                }
+            };
+            let answered = tokio::select! {
+                biased;
+                () = node.rotate("k") => true,
+                () = hang_up => false,
+            };
+            runtime::sleep(Duration::from_secs(1)).await;
+            let after = node.get("k").await.primary_version;
+            let recorded = node.pages(0).iter().filter(|record| *record == "1 RotateKey of 1 ok").count();
+            assert_eq!(recorded, after as usize - 1, "after {turns} turns");
+            unanswered_rotations += u32::from(!answered && after > before);
+            if answered || turns == 100 {
+                break;
+            }
+        }
+        assert!(unanswered_rotations > 0);
+    });
+}
