@@ -135,6 +135,23 @@ tests:
         eval_time: 80m
         exp_samples: []
 
+  - name: a leap of the clock and a cluster time that ran ahead fire, and the old time of a sealed node does not
+    interval: 1m
+    input_series:
+      - { series: 'claviger_clock_leapt{job="claviger", cluster="acme", instance="node-1"}', values: "1+0x120" }
+      - { series: 'claviger_cluster_time_seconds{job="claviger", cluster="acme", instance="node-1"}', values: "100000+0x120" }
+      - { series: 'claviger_cluster_time_seconds{job="claviger", cluster="acme", instance="node-2"}', values: "0+60x120" }
+      - { series: 'claviger_cluster_time_seconds{job="claviger", cluster="acme", instance="node-3"}', values: "0+0x120" }
+      - { series: 'claviger_seal_open{job="claviger", cluster="acme", instance="node-1"}', values: "1+0x120" }
+      - { series: 'claviger_seal_open{job="claviger", cluster="acme", instance="node-2"}', values: "1+0x120" }
+      - { series: 'claviger_seal_open{job="claviger", cluster="acme", instance="node-3"}', values: "0+0x120" }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname=~"ClavigerClockLeapt|ClavigerClusterTimeWrong", alertstate="firing"})
+        eval_time: 110m
+        exp_samples:
+          - labels: '{instance="node-1"}'
+            value: 2
+
   - name: a burst of exports fires, and a steady flow does not
     interval: 5m
     input_series:

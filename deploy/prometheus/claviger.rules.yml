@@ -149,6 +149,27 @@ groups:
             These keys do not work at this node; all others are still rotated and destroyed by schedule. If only one node says so,
             replace it. If all do, keep every backup: an older one may hold the only good copy.
 
+      - alert: ClavigerClockLeapt
+        expr: claviger_clock_leapt == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of Claviger node {{ $labels.instance }} has leapt"
+          description: >-
+            The node destroys nothing for a day after the leap, or until it is restarted. Check the time of all nodes today: if most
+            clocks stay ahead, key versions are then destroyed before their wait is over.
+
+      - alert: ClavigerClusterTimeWrong
+        expr: abs(claviger_cluster_time_seconds - time()) > 3600 and claviger_seal_open == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster time at Claviger node {{ $labels.instance }} is {{ $value | humanizeDuration }} off"
+          description: >-
+            Check the clocks of all nodes. Cluster time never goes back: if it is ahead, it stands still until the clocks reach it.
+            Until then join tickets, waiting approvals and request ids do not expire.
+
       - alert: ClavigerRotationOverdue
         expr: claviger_keys_rotation_overdue > 0
         labels:

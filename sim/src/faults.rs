@@ -88,6 +88,7 @@ impl Blow {
             Kind::Starve => self.starve().await,
             Kind::RaftMuted => self.mute_raft().await,
             Kind::ClockJump => self.jump(),
+            Kind::BadTimeSource => self.leap_and_return().await,
             Kind::SlowDisk => self.slow_disk().await,
             Kind::WriteFails => self.fail_write(),
             Kind::DiskFull => self.fill_disk().await,
@@ -257,6 +258,18 @@ impl Blow {
         self.scene.trace.tell(life.id.0, &format!("its calendar jumps by {ms} ms"));
         self.scene.invariants.lifecycle.clock_is_wrong(life.id);
         life.clock.jump_ms(ms);
+    }
+
+    async fn leap_and_return(&self) {
+        self.acts();
+        let clocks: Vec<_> = self.scene.cluster.lives().into_iter().map(|life| life.clock).collect();
+        let ms = self.dice.roll(200_000..900_000) as i64;
+        self.scene.trace.tell(0, &format!("all calendars leap by {ms} ms"));
+        // It counts as one wrong clock: nodes that see the leap keep the promises about true time.
+        self.scene.invariants.lifecycle.clock_is_wrong(NodeId(0));
+        clocks.iter().for_each(|clock| clock.jump_ms(ms));
+        self.lasts().await;
+        clocks.iter().for_each(|clock| clock.jump_ms(-ms));
     }
 
     async fn slow_disk(&self) {

@@ -37,7 +37,7 @@ pub fn breaks(mutant: Mutant) -> Invariant {
         Mutant::StreamEndNotFlagged | Mutant::BadItemSpoils => Invariant::Ciphertexts,
         Mutant::RotatedTwice => Invariant::RotatedOnce,
         Mutant::DestroyedStillOpens => Invariant::Destroyed,
-        Mutant::DestroyedByOneClock => Invariant::NotEarly,
+        Mutant::DestroyedByOneClock | Mutant::LeapIgnored => Invariant::NotEarly,
         Mutant::RecordInClear => Invariant::Clear,
     }
 }
@@ -51,6 +51,7 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
         Mutant::MarkNotRead | Mutant::HandshakeSkipped => has(&[Kind::OldDisk, Kind::Wipe]),
         Mutant::SnapshotNotSynced => has(&[Kind::SnapshotBlows]),
         Mutant::DestroyedByOneClock => has(&[Kind::ClockJump]),
+        Mutant::LeapIgnored => has(&[Kind::BadTimeSource]),
         _ => true,
     }
 }

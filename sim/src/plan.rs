@@ -62,6 +62,8 @@ pub enum Kind {
     SealAll,
     /// The lead is handed over.
     Transfer,
+    /// The calendars of all nodes leap ahead, and return.
+    BadTimeSource,
 }
 
 impl Kind {
@@ -254,6 +256,8 @@ impl Plan {
         let (blows, muted) = (Dice::of(seed, "snapshot blows"), Dice::of(seed, "raft muted"));
         plan.draw_late(Kind::SnapshotBlows, if blows.once_in(2) { blows.roll(1..5) } else { 0 }, 60_000, &blows);
         plan.draw_late(Kind::RaftMuted, muted.roll(0..4), 20_000, &muted);
+        let clocks = Dice::of(seed, "time source");
+        plan.draw_late(Kind::BadTimeSource, u64::from(clocks.once_in(3)), 90_000, &clocks);
         plan.draw_late(Kind::FarCut, if plan.far > 0 { region.roll(0..4) } else { 0 }, 120_000, &region);
         plan
     }

@@ -91,6 +91,8 @@ mutants! {
     DestroyedStillOpens "destroyed-still-opens";
     /// A node destroys versions by its own clock.
     DestroyedByOneClock "destroyed-by-one-clock";
+    /// A node destroys versions although its clock has leapt.
+    LeapIgnored "leap-ignored";
     /// Cached rights that were current once always count as current.
     RightsSeenOnce "rights-seen-once";
     /// A response is sent however old the state is that it was made from.

@@ -20,7 +20,7 @@ use std::time::Duration;
 const RESHARING_EVERY: Duration = Duration::from_secs(10);
 /// How often a node checks whether all members support a higher feature level.
 const LEVEL_EVERY: Duration = Duration::from_secs(5);
-/// How often an open node checks whether cluster time lags.
+/// How often a node checks whether its clock has leapt, and whether cluster time lags.
 const TIME_EVERY: Duration = Duration::from_secs(1);
 /// How often expired requests are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
@@ -95,8 +95,9 @@ async fn keep_time(service: Weak<Service>) {
     loop {
         runtime::sleep(TIME_EVERY).await;
         let Some(service) = service.upgrade() else { return };
+        service.clock_watch.read();
         if service.seal.is_open() {
-            service.catch_up_time().await;
+            service.compare_clocks().await;
         }
     }
 }

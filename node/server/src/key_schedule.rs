@@ -54,13 +54,14 @@ impl Walk<'_> {
         let (service, mut after, mut overdue, mut served) = (self.service, None, 0, Ok(true));
         let mut unreadable = 0;
         while !service.ledger.is_rehearsal() {
-            let now = service.env.clock.now();
+            let now = self.now();
             let keys =
                 decide::keys_after(&service.seal.opened()?.txn_ctx(&service.ledger.view(), now), after, KEYS_AT_ONCE);
             unreadable += keys.iter().filter(|(_, key)| key.is_err()).count() as i64;
             for key in keys.iter().filter_map(|(_, key)| key.as_ref().ok()) {
-                if served.is_ok() && (key.is_rotation_due(now) || key.due_for_destruction(now).next().is_some()) {
-                    served = self.serve(key, now).await;
+                let is_due = key.is_rotation_due(now) || key.due_for_destruction(now).next().is_some();
+                if served.is_ok() && (is_due || key.is_rotation_too_far(now)) {
+                    served = self.serve(key).await;
                     // A fault of one key must not stop the others.
                     if let Err(Error::Internal(why)) = &served {
                         tracing::error!(key = %key.id, %why, "a key cannot be rotated or destroyed by schedule");
@@ -83,28 +84,60 @@ impl Walk<'_> {
         served.map(drop)
     }
 
-    /// Destroys first, which makes room for a new version. False if the key is not rotated.
-    async fn serve(&mut self, key: &KeyRecord, now: UnixMs) -> Result<bool, Error> {
-        let clocks = match self.clocks {
-            _ if mutation!(DestroyedByOneClock) => VoterClocks { earliest: now, latest: now },
+    /// This node's time, without a recent leap ahead.
+    fn now(&self) -> UnixMs {
+        let clock = self.service.clock_watch.read();
+        if ignores_leaps() { clock.now } else { clock.earlier() }
+    }
+
+    async fn clocks(&mut self) -> Result<VoterClocks, Error> {
+        let now = self.now();
+        Ok(match self.clocks {
+            _ if mutation!(DestroyedByOneClock) => VoterClocks { earliest: now, latest: now, leapt: false },
             Some(known) => known,
             None => *self.clocks.insert(self.service.voter_clocks().await.ok_or(UnavailableReason::NoQuorum)?),
-        };
-        let rotation = Due { service: self.service, key, destroys: None, clocks };
-        let due: Vec<u32> = key.due_for_destruction(clocks.earliest).map(|version| version.number).collect();
-        for version in due {
-            match self.destroys {
-                true => Due { destroys: Some(version), ..rotation }.carry_out().await?,
-                false => {
-                    tracing::warn!(key = %key.id, version, "a key version will be destroyed within an hour; `claviger key restore` prevents that")
+        })
+    }
+
+    /// Why nothing may be destroyed now, if so. Ask after the voters: a leap before their answers is seen then.
+    fn delay(&self) -> Option<&'static str> {
+        // A node that has started since the leap has not seen it.
+        let leapt =
+            self.service.clock_watch.read().since_leap.is_some() || self.clocks.is_some_and(|voters| voters.leapt);
+        if leapt && !ignores_leaps() {
+            return Some("a day after the last leap of a clock");
+        }
+        (!self.destroys).then_some("within an hour")
+    }
+
+    /// Destroys first, which makes room for a new version. False if the key is not rotated.
+    async fn serve(&mut self, key: &KeyRecord) -> Result<bool, Error> {
+        let (mut clocks, service) = (self.clocks().await?, self.service);
+        for version in key.due_for_destruction(clocks.earliest.min(self.now())).map(|version| version.number) {
+            match self.delay() {
+                None => carry_out(service, Due::Destruction(key, version), clocks).await?,
+                Some(when) => {
+                    tracing::warn!(key = %key.id, version, "a key version will be destroyed {when}; `claviger key restore` prevents that")
                 }
             }
+        }
+        let own = service.clock_watch.read();
+        if own.is_settled() && key.is_rotation_too_far(clocks.latest) {
+            carry_out(service, Due::Rescheduling(key), clocks).await?;
+        }
+        if own.since_leap.is_some() && !ignores_leaps() {
+            clocks = VoterClocks {
+                earliest: clocks.earliest.min(own.steady),
+                latest: clocks.latest.min(own.steady),
+                ..clocks
+            };
         }
         if !key.is_rotation_due(clocks.earliest) {
             return Ok(false);
         }
-        match rotation.carry_out().await {
-            Err(Error::InvalidRequest(why)) => {
+        match carry_out(service, Due::Rotation(key), clocks).await {
+            // `Overloaded`: no new RSA key could be generated in time.
+            Err(why @ (Error::InvalidRequest(_) | Error::Unavailable(UnavailableReason::Overloaded))) => {
                 tracing::warn!(key = %key.id, %why, "a key cannot be rotated by schedule");
                 Ok(false)
             }
@@ -113,49 +146,66 @@ impl Walk<'_> {
     }
 }
 
-/// A rotation, or the destruction of one version.
-struct Due<'a> {
-    service: &'a Arc<Service>,
-    key: &'a KeyRecord,
-    destroys: Option<u32>,
-    clocks: VoterClocks,
+fn ignores_leaps() -> bool {
+    mutation!(LeapIgnored) || mutation!(DestroyedByOneClock)
 }
 
-impl Due<'_> {
-    /// Its audit record is that of the same call, without a caller. There is none if another node was faster.
-    async fn carry_out(&self) -> Result<(), Error> {
-        if self.service.audit_log.failed() {
-            return Err(UnavailableReason::AuditLogFull.into());
-        }
-        let operation = if self.destroys.is_some() { Operation::DestroyKeyVersion } else { Operation::RotateKey };
-        let ctx = self.service.attempt(Err(Unauthenticated::NoCertificate), operation).optional();
-        ctx.about(&self.key.name);
-        ctx.changes(self.destroys.map(|number| subject::version(Some(number))).into_iter().collect());
-        let intent = ctx.intent();
-        let decided = match self.decide(&intent, None).await {
-            Err(why) if why == NEEDS_RSA_KEY => {
-                let rsa_key =
-                    self.service.workers.generate_rsa(self.key.algorithm, self.service.config.request_wait).await?;
-                self.decide(&intent, Some(&rsa_key)).await
-            }
-            decided => decided,
-        };
-        let Some(txn) = decided? else { return Ok(()) };
-        ctx.proposed(txn.id, &intent);
-        let Some(accepted) = self.service.commit(txn).await.transpose() else { return Ok(()) };
-        let outcome = accepted.map(|revision| ctx.reflects(revision));
-        ctx.close(outcome).await.into_inner()
-    }
+/// A change that the schedule makes.
+#[derive(Clone, Copy)]
+enum Due<'a> {
+    Rotation(&'a KeyRecord),
+    Rescheduling(&'a KeyRecord),
+    /// Of this version.
+    Destruction(&'a KeyRecord, u32),
+}
 
-    async fn decide(&self, intent: &AuditRecord, rsa_key: Option<&SecretBytes>) -> Result<Option<Txn>, Error> {
-        let (reading, env) = (self.service.reading(ReadOptions::default()).await?, &self.service.env);
-        let txn_ctx = TxnContext { rsa_key, ..reading.opened()?.txn_ctx(&reading.view, env.clock.now()) };
-        let (metadata, drbg) =
-            (TxnMetadata { request: None, page: Some(intent.to_bytes()) }, &mut entropy::drbg(&*env.entropy));
-        let decision = match self.destroys {
-            Some(number) => decide::destroy_due(&txn_ctx, (&self.key.name, number), self.clocks, metadata, drbg)?,
-            None => decide::rotate_due(&txn_ctx, &self.key.name, self.clocks, metadata, drbg)?,
-        };
-        Ok(decision.map(|decision| decision.txn))
+/// Its audit record is that of the same call, without a caller. There is none if another node was faster.
+async fn carry_out(service: &Arc<Service>, due: Due<'_>, clocks: VoterClocks) -> Result<(), Error> {
+    if service.audit_log.failed() {
+        return Err(UnavailableReason::AuditLogFull.into());
     }
+    let begin = |operation, key: &KeyRecord, detail: Option<String>| {
+        let ctx = service.attempt(Err(Unauthenticated::NoCertificate), operation).optional();
+        ctx.about(&key.name);
+        ctx.changes(detail.into_iter().collect());
+        ctx
+    };
+    let ctx = match due {
+        Due::Rotation(key) => begin(Operation::RotateKey, key, None),
+        Due::Rescheduling(key) => begin(Operation::UpdateKey, key, None),
+        Due::Destruction(key, number) => begin(Operation::DestroyKeyVersion, key, Some(subject::version(Some(number)))),
+    };
+    let intent = ctx.intent();
+    let decided = match (decide_due(service, due, clocks, &intent, None).await, due) {
+        (Err(why), Due::Rotation(key)) if why == NEEDS_RSA_KEY => {
+            let rsa_key = service.workers.generate_rsa(key.algorithm, service.config.request_wait).await?;
+            decide_due(service, due, clocks, &intent, Some(&rsa_key)).await
+        }
+        (decided, _) => decided,
+    };
+    let Some(txn) = decided? else { return Ok(()) };
+    ctx.proposed(txn.id, &intent);
+    let Some(accepted) = service.commit(txn).await.transpose() else { return Ok(()) };
+    let outcome = accepted.map(|revision| ctx.reflects(revision));
+    ctx.close(outcome).await.into_inner()
+}
+
+async fn decide_due(
+    service: &Service,
+    due: Due<'_>,
+    clocks: VoterClocks,
+    intent: &AuditRecord,
+    rsa_key: Option<&SecretBytes>,
+) -> Result<Option<Txn>, Error> {
+    let (reading, clock) = (service.reading(ReadOptions::default()).await?, service.clock_watch.read());
+    let txn_ctx =
+        TxnContext { rsa_key, clock_confirmed: clock.confirmed, ..reading.opened()?.txn_ctx(&reading.view, clock.now) };
+    let metadata = TxnMetadata { request: None, page: Some(intent.to_bytes()) };
+    let drbg = &mut entropy::drbg(&*service.env.entropy);
+    let decision = match due {
+        Due::Rotation(key) => decide::rotate_due(&txn_ctx, &key.name, clocks, metadata, drbg)?,
+        Due::Rescheduling(key) => decide::reschedule(&txn_ctx, &key.name, clocks, metadata, drbg)?,
+        Due::Destruction(key, number) => decide::destroy_due(&txn_ctx, (&key.name, number), clocks, metadata, drbg)?,
+    };
+    Ok(decision.map(|decision| decision.txn))
 }

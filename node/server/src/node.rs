@@ -208,6 +208,7 @@ impl Node {
             streams: CallerLimit::for_streams(),
             long_calls: CallerLimit::for_long_calls(),
             items_of_callers: OfCallers::default(),
+            clock_watch: crate::service::ClockWatch::new(env.clock.clone()),
             clocks_asked: tokio::sync::Mutex::default(),
             stopping: watch::channel(false).0,
             reload_failed: AtomicBool::new(false),
@@ -323,6 +324,8 @@ impl Node {
             audit_book_failed: service.audit_log.failed(),
             hsm_up: self.unsealer.auto_unseal.hsm_up(),
             shares: self.unsealer.shares_proven(),
+            cluster_time: service.ledger.revision().cluster_time,
+            clock_leapt: service.clock_watch.read().since_leap.is_some(),
             barrier_terms: service.seal.opened().map_or(0, |opened| opened.keyring.terms()),
             barrier_age: service.ledger.confirmed_at().map(|at| clock.awake_and_asleep().saturating_sub(at)),
         })

@@ -101,6 +101,7 @@ impl Opened {
             txn_count: revision.txn_count,
             now: revision.cluster_time,
             clock,
+            clock_confirmed: false,
             rsa_key: None,
         }
     }

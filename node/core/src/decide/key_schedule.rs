@@ -6,7 +6,7 @@ use super::keys::{rotate, written};
 use super::{Decision, TxnContext, TxnMetadata, read_key};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError};
-use crate::key::{KeyRecord, VersionState};
+use crate::key::{KeyRecord, Rotation, VersionState};
 use crate::mutation;
 use crate::name::KeyName;
 use crate::policy::Operation;
@@ -20,13 +20,19 @@ pub struct VoterClocks {
     pub earliest: UnixMs,
     /// Most clocks have not passed this time.
     pub latest: UnixMs,
+    /// True if the clock of a voter has leapt in the last day.
+    pub leapt: bool,
 }
 
 impl VoterClocks {
     /// From the clocks of the voters that have answered. None if they are no majority.
     pub fn of(mut clocks: Vec<UnixMs>, voters: usize) -> Option<VoterClocks> {
         clocks.sort_unstable();
-        Some(VoterClocks { earliest: *clocks.iter().rev().nth(voters / 2)?, latest: *clocks.get(voters / 2)? })
+        Some(VoterClocks {
+            earliest: *clocks.iter().rev().nth(voters / 2)?,
+            latest: *clocks.get(voters / 2)?,
+            leapt: false,
+        })
     }
 }
 
@@ -58,6 +64,21 @@ pub fn rotate_due(
         key.policy = before;
     }
     written(draft, txn_ctx, key, metadata, drbg).map(Some)
+}
+
+/// Begins a new period now. None unless the key's next rotation is more than a period away.
+pub fn reschedule(
+    txn_ctx: &TxnContext<'_>,
+    name: &KeyName,
+    clocks: VoterClocks,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Option<Decision<KeyRecord>>, Error> {
+    let Some((mut key, _)) = read_key(txn_ctx, name)?.filter(|(key, _)| key.is_rotation_too_far(clocks.latest)) else {
+        return Ok(None);
+    };
+    key.policy.rotation = key.policy.rotation.and_then(|old| Rotation::starting(clocks.latest, old.period_ms));
+    written(Draft::scheduled(txn_ctx, Operation::UpdateKey), txn_ctx, key, metadata, drbg).map(Some)
 }
 
 /// Deletes the material of a version. None if it is not due.

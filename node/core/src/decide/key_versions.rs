@@ -2,12 +2,13 @@
 
 use super::draft::Draft;
 use super::keys::{present, written};
-use super::{Decision, TxnContext, TxnMetadata, VoterClocks, read_tenant};
+use super::{Decision, TxnContext, TxnMetadata, read_tenant};
 use crate::drbg::Drbg;
 use crate::error::{Error, InvalidRequest};
 use crate::key::{KeyRecord, VersionState};
 use crate::name::KeyName;
 use crate::policy::{Action, Permit};
+use crate::time::UnixMs;
 
 const PRIMARY: &str = "this is the primary version: rotate the key first, or destroy all of its versions";
 
@@ -15,7 +16,8 @@ const PRIMARY: &str = "this is the primary version: rotate the key first, or des
 pub enum VersionChange {
     Enable,
     Disable,
-    Destroy(VoterClocks),
+    /// The wait begins at this time.
+    Destroy(UnixMs),
     Restore,
 }
 
@@ -29,9 +31,7 @@ impl VersionChange {
             (_, DestroyScheduled(at)) => Err(InvalidRequest::DestroyScheduled(at)),
             (VersionChange::Enable, Enabled | Disabled) => Ok(Enabled),
             (VersionChange::Disable, Enabled | Disabled) => Ok(Disabled),
-            (VersionChange::Destroy(clocks), Enabled | Disabled) => {
-                Ok(DestroyScheduled(clocks.latest.plus_ms(wait_ms)))
-            }
+            (VersionChange::Destroy(from), Enabled | Disabled) => Ok(DestroyScheduled(from.plus_ms(wait_ms))),
             (VersionChange::Restore, Enabled | Disabled) => {
                 Err(InvalidRequest::Unmet("there is no scheduled destruction to take back"))
             }

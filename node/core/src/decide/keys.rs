@@ -227,7 +227,7 @@ pub fn update_key(
     }
     // The period counts from the last rotation, so that a script that sets it every day does not put rotations off for ever.
     if let Some(period_ms) = req.rotation_period_ms {
-        let since = key.versions.last().map_or(key.created, |newest| newest.created);
+        let since = key.versions.last().map_or(key.created, |newest| newest.created).min(txn_ctx.date());
         let is_harmless = key.algorithm == Algorithm::Aes256Gcm || key.next_version().is_some();
         key.policy.rotation = rotation(is_harmless, since, period_ms)?;
     }

@@ -46,7 +46,7 @@ pub use approvals::{
 };
 pub use audit::{CLOSED_MAX, audit_head, stored_audit_records};
 pub use feature_level::raise_feature_level;
-pub use key_schedule::{VoterClocks, destroy_due, keys_after, rotate_due};
+pub use key_schedule::{VoterClocks, destroy_due, keys_after, reschedule, rotate_due};
 pub use key_transfer::{ImportKeyRequest, VersionId, export_key_version, import_key};
 pub use key_versions::{VersionChange, change_versions};
 pub(crate) use keys::open_material;
@@ -102,6 +102,8 @@ pub struct TxnContext<'a> {
     pub now: UnixMs,
     /// The deciding node's own clock. Only dates shown to people use it, see [`date`].
     pub clock: UnixMs,
+    /// True if most voters have the time of `clock`. It then counts even if cluster time is ahead of it.
+    pub clock_confirmed: bool,
     /// For a decision that has failed with [`NEEDS_RSA_KEY`]. An RSA key takes too long to be generated here.
     pub rsa_key: Option<&'a SecretBytes>,
 }
@@ -131,7 +133,8 @@ impl<'a> TxnContext<'a> {
 
     /// The date to show for a decision made now.
     pub fn date(&self) -> UnixMs {
-        date(self.now, self.clock)
+        let has_run_ahead = self.clock_confirmed && self.now.since_ms(self.clock) > AHEAD_MS_MAX;
+        if has_run_ahead { self.clock } else { date(self.now, self.clock) }
     }
 }
 

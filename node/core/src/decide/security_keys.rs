@@ -3,7 +3,7 @@
 use super::approvals::{Requested, generation};
 use super::draft::Draft;
 use super::roles::has_role;
-use super::{Decision, REQUEST_KEPT_MS, TxnContext, TxnMetadata};
+use super::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
 use crate::error::{ConfirmationRefused, Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
@@ -17,7 +17,6 @@ use crate::sealed_records::read_open;
 use crate::security_key::{
     CONFIRMATION_MS_MAX, SECURITY_KEYS_MAX, SECURITY_KEYS_OF_ONE_MAX, SecurityKey, SecurityKeys, SshPublicKey,
 };
-use crate::time::UnixMs;
 
 /// Calls that need a security key, or custodians in its place, although no approval policy can list them.
 pub(super) const ALSO_DANGEROUS: [Operation; 5] = [
@@ -170,9 +169,8 @@ pub(super) fn check_confirmation(txn_ctx: &TxnContext<'_>, requested: &Requested
     // Without a request id, one signature could make the same change several times.
     asked.ok_or(InvalidRequest::BadRequest("a request id, as the call needs a security key: use `claviger`"))?;
     let confirmation = confirmation.ok_or(InvalidRequest::Unconfirmed)?;
-    // Cluster time may have run ahead, so the node's clock decides. But request ids expire in cluster time, and must outlast the signature.
-    let from = |time: UnixMs| confirmation.time.0.abs_diff(time.0);
-    if from(txn_ctx.clock) > CONFIRMATION_MS_MAX || from(txn_ctx.now) >= REQUEST_KEPT_MS / 2 {
+    // Cluster time may have run ahead, so the node's clock decides.
+    if confirmation.time.0.abs_diff(txn_ctx.clock.0) > CONFIRMATION_MS_MAX {
         return Err(ConfirmationRefused::OtherTime.into());
     }
     let statement = confirmation.statement(&txn_ctx.lineage, generation(txn_ctx)?, by, operation);

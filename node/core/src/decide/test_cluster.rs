@@ -198,6 +198,7 @@ impl TestCluster {
             txn_count,
             now,
             clock: now,
+            clock_confirmed: false,
             rsa_key: None,
         }
     }

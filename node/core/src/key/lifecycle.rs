@@ -9,6 +9,8 @@ use crate::time::UnixMs;
 pub const DAY_MS: u64 = 86_400_000;
 /// From the request to destroy a version to its destruction, unless the key or its tenant names another time.
 pub const DESTROY_WAIT_MS: u64 = 30 * DAY_MS;
+/// Dates may be this far ahead before they count as wrong.
+const CLOCKS_APART_MS_MAX: u64 = 3_600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VersionState {
@@ -74,6 +76,13 @@ impl KeyRecord {
     /// A key that cannot encrypt is never due: a new version would undo what an administrator has decided.
     pub fn is_rotation_due(&self, now: UnixMs) -> bool {
         self.policy.rotation.is_some_and(|rotation| rotation.next <= now) && self.encrypting().is_ok()
+    }
+
+    /// True if a clock that was ahead has dated the newest version, and put the next rotation more than a period away.
+    pub fn is_rotation_too_far(&self, now: UnixMs) -> bool {
+        let latest = now.plus_ms(CLOCKS_APART_MS_MAX);
+        self.versions.last().is_some_and(|newest| newest.created > latest)
+            && self.policy.rotation.is_some_and(|rotation| rotation.next.since_ms(latest) > rotation.period_ms)
     }
 
     pub fn due_for_destruction(&self, now: UnixMs) -> impl Iterator<Item = &KeyVersion> {

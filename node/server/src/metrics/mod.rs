@@ -61,6 +61,10 @@ pub(crate) struct Now {
     pub hsm_up: Option<bool>,
     /// The shares that open the cluster, and when each was last proven. Empty if custodians do not open the cluster.
     pub shares: Vec<(u8, Option<UnixMs>)>,
+    /// 0 before the initialization.
+    pub cluster_time: UnixMs,
+    /// True for a day after this node's clock has leapt.
+    pub clock_leapt: bool,
     /// Barrier terms in the keyring; 0 while the node is sealed.
     pub barrier_terms: usize,
     /// Time since the last confirmed read index began. None before the first.
@@ -194,6 +198,8 @@ mod tests {
             audit_book_failed: false,
             hsm_up: Some(true),
             shares: vec![(1, None), (2, Some(UnixMs(2_500)))],
+            cluster_time: UnixMs(4_500),
+            clock_leapt: true,
             barrier_terms: 1,
             barrier_age,
         }
@@ -226,6 +232,8 @@ mod tests {
             "claviger_audit_unsigned_pages 4",
             "claviger_barrier_age_seconds 0.25",
             "claviger_hsm_up 1.0",
+            "claviger_cluster_time_seconds 4.5",
+            "claviger_clock_leapt 1",
             "claviger_share_proven_time_seconds{share=\"1\"} 0.0",
             "claviger_share_proven_time_seconds{share=\"2\"} 2.5",
         ] {

@@ -42,6 +42,8 @@ pub(super) struct StateMetrics {
     barrier_terms: Gauge,
     barrier_age: Perhaps,
     hsm_up: Perhaps,
+    cluster_time: Perhaps,
+    clock_leapt: Gauge,
     shares: Family<Share, Seconds>,
 }
 
@@ -53,6 +55,9 @@ impl StateMetrics {
         let hsm_up = Perhaps::default();
         let hsm_help = "1 while the node's HSM works; absent without an HSM";
         r.register("hsm_up", hsm_help, hsm_up.clone());
+        let cluster_time = Perhaps::default();
+        let help = "The time that the nodes have agreed on, since 1970; absent before the initialization";
+        r.register_with_unit("cluster_time", help, Unit::Seconds, cluster_time.clone());
         let shares = Family::default();
         let shares_help = "When the holder of this share last proved it, since 1970; 0 for never";
         r.register_with_unit("share_proven_time", shares_help, Unit::Seconds, shares.clone());
@@ -72,6 +77,8 @@ impl StateMetrics {
             barrier_terms: gauge(r, "barrier_terms", terms_help),
             barrier_age,
             hsm_up,
+            cluster_time,
+            clock_leapt: gauge(r, "clock_leapt", "1 for a day after the clock of this node has leapt"),
             shares,
         }
     }
@@ -86,6 +93,8 @@ impl StateMetrics {
         self.barrier_terms.set(figure(now.barrier_terms as u64));
         *self.barrier_age.0.lock() = now.barrier_age.map(|age| age.as_secs_f64());
         *self.hsm_up.0.lock() = now.hsm_up.map(|up| f64::from(u8::from(up)));
+        *self.cluster_time.0.lock() = (now.cluster_time.0 > 0).then(|| now.cluster_time.0 as f64 / 1e3);
+        self.clock_leapt.set(i64::from(now.clock_leapt));
         // Filled again at each scrape: there may be fewer shares now.
         self.shares.clear();
         for (index, proven) in &now.shares {

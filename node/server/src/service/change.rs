@@ -78,9 +78,9 @@ impl Service {
             if A::OPERATION != Operation::SealAll && self.ledger.is_rehearsal() {
                 return Err(InvalidRequest::Unmet(REHEARSAL).into());
             }
-            if !at_date && self.time_stood_still(&reading.view) {
+            if !at_date && self.must_compare_clocks(&reading.view) {
                 drop((permit, reading));
-                self.catch_up_time().await;
+                self.compare_clocks().await;
                 at_date = true;
                 continue;
             }
@@ -120,7 +120,9 @@ impl Service {
         request: &RequestStamp,
         decide: impl Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<T>, Error>,
     ) -> Result<Verdict<T>, Error> {
-        let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.env.clock.now());
+        let clock = self.clock_watch.read();
+        let txn_ctx =
+            TxnContext { clock_confirmed: clock.confirmed, ..reading.opened()?.txn_ctx(&reading.view, clock.now) };
         let intent = ctx.intent();
         let stamp = TxnMetadata { request: request.clone(), page: Some(intent.to_bytes()) };
         let drbg = &mut entropy::drbg(&*self.env.entropy);

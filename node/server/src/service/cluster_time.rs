@@ -3,19 +3,20 @@
 
 use super::Service;
 use claviger_core::decide::{AHEAD_MS_MAX, VoterClocks};
+use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::time::UnixMs;
 use claviger_core::txn::Outcome;
 use claviger_ledger::LedgerView;
 use futures_util::future::join_all;
 use std::time::Duration;
 
-/// How long a node accepts a lagging cluster time if the clocks of most voters do not confirm its own clock.
+/// How long a node accepts a cluster time that differs from its clock, before it asks the voters again.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
 
 impl Service {
-    /// True if cluster time lags behind this node's clock, and the voters were not asked for their clocks recently.
-    pub(super) fn time_stood_still(&self, view: &LedgerView) -> bool {
-        self.is_behind(view.revision().cluster_time)
+    /// True if cluster time differs from this node's clock, and the voters were not asked for their clocks recently.
+    pub(super) fn must_compare_clocks(&self, view: &LedgerView) -> bool {
+        self.differs_from_clock(view.revision().cluster_time)
             && match self.clocks_asked.try_lock() {
                 Ok(asked) => self.may_ask_clocks(*asked),
                 // They are being asked now: wait for the result.
@@ -23,22 +24,27 @@ impl Service {
             }
     }
 
-    /// If cluster time lags, advances it to the clocks of most voters.
-    pub(crate) async fn catch_up_time(&self) {
+    /// If cluster time lags, advances it to the clocks of most voters. If it is ahead, it cannot go back: dates then follow this node's
+    /// clock, if most voters confirm that.
+    pub(crate) async fn compare_clocks(&self) {
         let mut asked = self.clocks_asked.lock().await;
         let before = self.ledger.revision().cluster_time;
-        if !self.is_behind(before) || !self.may_ask_clocks(*asked) {
+        if !self.differs_from_clock(before) || !self.may_ask_clocks(*asked) {
             return;
         }
-        let (now, most) = (self.env.clock.now(), self.time_of_most().await);
         // Without an answer from most voters, `asked` stays as it is, so that they are asked again and time is right for the first decision
         // after the outage.
-        let Some(most) = most else { return };
+        let Some(most) = self.voter_clocks().await else { return };
+        let clock = self.clock_watch.read();
         *asked = Some(self.now());
-        if most > UnixMs(0) && now.since_ms(most) > AHEAD_MS_MAX {
-            tracing::warn!(clock = %now, others = %most, "this node's clock is ahead of those of most voters: set it");
+        let is_near = |time: UnixMs| time.0.abs_diff(clock.now.0) <= AHEAD_MS_MAX;
+        self.clock_watch.set_confirmed(is_near(most.earliest) && is_near(most.latest));
+        // Nodes of 0.1.0 report 0 as their clock.
+        if most.earliest > UnixMs(0) && clock.now.since_ms(most.earliest) > AHEAD_MS_MAX {
+            tracing::warn!(clock = %clock.now, others = %most.earliest, "this node's clock is ahead of those of most voters: set it");
         }
-        match self.ledger.move_time(most.min(now), self.config.leader_wait).await {
+        // Cluster time can never go back, so it does not follow a leap at once.
+        match self.ledger.move_time(most.earliest.min(clock.earlier()), self.config.leader_wait).await {
             Some(Ok(Outcome::Accepted(_))) => {
                 tracing::info!(from = %before, "cluster time had stood still, and has caught up with the clocks of most voters");
             }
@@ -48,17 +54,20 @@ impl Service {
     }
 
     /// True if dates decided at this cluster time would be wrong.
-    fn is_behind(&self, cluster_time: UnixMs) -> bool {
-        self.env.clock.now().since_ms(cluster_time) > AHEAD_MS_MAX
+    fn differs_from_clock(&self, cluster_time: UnixMs) -> bool {
+        self.env.clock.now().0.abs_diff(cluster_time.0) > AHEAD_MS_MAX
     }
 
     fn may_ask_clocks(&self, asked: Option<Duration>) -> bool {
-        asked.is_none_or(|at| self.age(at) > ASK_AGAIN)
+        let since_leap = self.clock_watch.read().since_leap;
+        asked.map(|at| self.age(at)).is_none_or(|age| age > ASK_AGAIN || since_leap.is_some_and(|since| since < age))
     }
 
-    /// The latest time that the clocks of most voters have reached; 0 if their release reports no clock. None if most do not answer.
-    async fn time_of_most(&self) -> Option<UnixMs> {
-        self.voter_clocks().await.map(|clocks| clocks.earliest)
+    /// When a wait for a destruction begins: by the clocks of most voters, so that a slow clock cannot shorten it.
+    pub(super) async fn start_of_wait(&self) -> Result<UnixMs, Error> {
+        let most = self.voter_clocks().await.ok_or(UnavailableReason::NoQuorum)?;
+        let clock = self.clock_watch.read();
+        Ok(if clock.since_leap.is_some() { most.latest.max(clock.steady) } else { most.latest })
     }
 
     /// Asks every voter now. None if most do not answer.
@@ -67,7 +76,8 @@ impl Service {
         let voters =
             join_all(members.into_iter().filter(|(_, votes)| *votes).map(|(node, _)| self.node_status(node))).await;
         let clocks = voters.iter().filter_map(|node| Some(UnixMs(node.said.as_ref()?.clock_ms)));
-        VoterClocks::of(clocks.collect(), voters.len())
+        let leapt = voters.iter().any(|node| node.said.as_ref().is_some_and(|said| said.clock_leapt));
+        VoterClocks::of(clocks.collect(), voters.len()).map(|clocks| VoterClocks { leapt, ..clocks })
     }
 }
 

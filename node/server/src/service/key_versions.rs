@@ -3,7 +3,7 @@
 use super::{KeyAt, ReadOptions, RequestContext, RequestStamp, Service};
 use claviger_core::audit::subject;
 use claviger_core::decide::{self, VersionChange};
-use claviger_core::error::{Error, UnavailableReason};
+use claviger_core::error::Error;
 use claviger_core::name::KeyName;
 use claviger_core::policy::{Action, DestroyKeyVersion, DisableKeyVersion, EnableKeyVersion, RestoreKeyVersion};
 
@@ -27,7 +27,7 @@ impl Service {
         self.change_versions::<RestoreKeyVersion>(ctx, req, VersionChange::Restore).await
     }
 
-    /// Schedules the destruction. The wait begins by the clocks of most voters, so that one slow clock cannot shorten it.
+    /// Schedules the destruction.
     pub async fn destroy_key_version(&self, ctx: &RequestContext, req: VersionRequest) -> Result<KeyAt, Error> {
         ctx.about(&req.name);
         drop(self.permit::<DestroyKeyVersion>(
@@ -35,8 +35,8 @@ impl Service {
             req.name.clone(),
             &ctx.reading(ReadOptions::default()).await?,
         )?);
-        let clocks = self.voter_clocks().await.ok_or(UnavailableReason::NoQuorum)?;
-        self.change_versions::<DestroyKeyVersion>(ctx, req, VersionChange::Destroy(clocks)).await
+        let from = self.start_of_wait().await?;
+        self.change_versions::<DestroyKeyVersion>(ctx, req, VersionChange::Destroy(from)).await
     }
 
     async fn change_versions<A: Action<On = KeyName>>(

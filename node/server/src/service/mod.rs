@@ -10,6 +10,7 @@ mod caller_access;
 mod caller_limit;
 pub(crate) mod change;
 mod chunks;
+mod clock_watch;
 mod cluster_time;
 mod crypto;
 mod data_keys;
@@ -30,6 +31,7 @@ mod tenants;
 mod workers;
 
 pub(crate) use caller_limit::{Admitted, CallerLimit, OfCallers};
+pub(crate) use clock_watch::ClockWatch;
 
 pub use approvals::Approvals;
 pub use batch::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BatchRequest, Batched};
@@ -116,7 +118,8 @@ pub struct Service {
     pub(crate) long_calls: CallerLimit,
     /// Bytes of pipeline items on all streams of each caller.
     pub(crate) items_of_callers: OfCallers<AtomicUsize>,
-    /// When the voters were last asked for their clocks because cluster time lagged. Locked while they are asked.
+    pub(crate) clock_watch: ClockWatch,
+    /// When the voters were last asked for their clocks because cluster time differed from ours. Locked while they are asked.
     pub(crate) clocks_asked: tokio::sync::Mutex<Option<Duration>>,
     /// True once the node stops: streams accept no more input.
     pub(crate) stopping: watch::Sender<bool>,

@@ -99,7 +99,7 @@ impl Service {
 
     /// What this node reports of itself to its peers.
     pub(crate) fn own_status(&self) -> peer::StatusResponse {
-        let (status, end) = (self.ledger.status(), self.ledger.log_end());
+        let (status, end, clock) = (self.ledger.status(), self.ledger.log_end(), self.clock_watch.read());
         let state = match self.seal.view(&self.ledger.view()) {
             SealView::Uninitialized => peer::PeerSeal::Unfounded,
             SealView::Sealed => peer::PeerSeal::Sealed,
@@ -120,7 +120,8 @@ impl Service {
             last_log_term: end.map_or(0, |end| end.term),
             last_log_leader: end.map_or(0, |end| end.leader),
             feature_level: self.config.feature_level.0,
-            clock_ms: self.env.clock.now().0,
+            clock_ms: clock.now.0,
+            clock_leapt: clock.since_leap.is_some(),
         }
     }
 }

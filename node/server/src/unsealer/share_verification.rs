@@ -91,7 +91,7 @@ impl Unsealer {
     }
 
     async fn noted(&self, opening: &Transcript) -> Result<bool, Error> {
-        self.service.catch_up_time().await;
+        self.service.compare_clocks().await;
         let reading = self.service.reading(ReadOptions::default()).await?;
         let txn = {
             let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.service.env.clock.now());

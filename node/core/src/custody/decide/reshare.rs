@@ -83,7 +83,7 @@ pub fn begin_resharing(
     let (slot, next, shares) = sharing.deal(&nothing, txn_ctx.lineage, drbg)?;
     // From the shown date, not from cluster time, which moves only once a minute: transcripts show it as the time of
     // dealing.
-    let (expires, opener) = (txn_ctx.date().plus_ms(RESHARING_MS), permit.caller().identity().clone());
+    let (expires, opener) = (txn_ctx.date().max(txn_ctx.now).plus_ms(RESHARING_MS), permit.caller().identity().clone());
     let (lineage, generation) = (txn_ctx.lineage, newest.header.generation);
     let resharing = Resharing { lineage, generation, next, slot, expires, opener };
     let signed = SignedResharing { resharing, custodians: before, consents: Vec::new() };

@@ -51,7 +51,7 @@ pub fn prove_share(
 ) -> Result<Decision<Shares>, Error> {
     let Shares { custodians, proven, barred } = shares(txn_ctx.view)?;
     let (bearer, index) = (permit.caller().identity(), req.proof.index);
-    if txn_ctx.date().0.abs_diff(req.time.0) > REHEARSAL_MS {
+    if crate::decide::date(txn_ctx.now, txn_ctx.clock).0.abs_diff(req.time.0) > REHEARSAL_MS {
         return Err(consent::refusal(&custodians.holders, index, bearer, ShareWhy::Expired).into());
     }
     let matter = share_verification::matter(&txn_ctx.lineage, &custodians, req.time);

@@ -8,6 +8,7 @@ use crate::name::{Digest, Lineage};
 use crate::policy::{Cluster, GetSealStatus, RoleSet};
 use crate::security_key::Confirmation;
 use crate::security_key::ssh::tests::{TOUCH_AND_PIN, public, sign};
+use crate::time::UnixMs;
 use crate::txn::Precondition;
 
 const SECOND: &str = "spiffe://example.org/claviger/operator/second";
@@ -120,7 +121,7 @@ fn refuses_a_signature_for_another_call_cluster_time_or_person() {
     let ahead = |hours: u64| {
         check_confirmation(&TxnContext { now: NOW.plus_ms(hours * 3_600_000), ..cluster.txn_ctx() }, &requested)
     };
-    assert_eq!((ahead(11), ahead(12)), (Ok(()), Err(OtherTime.into())), "cluster time that ran ahead of the clocks");
+    assert_eq!(ahead(48), Ok(()), "cluster time that ran ahead of the clocks");
 
     let requested = Requested { by: &who(ADMIN), operation: enable, asked: None, confirmation: Some(&at(NOW.0)) };
     let without_id = check_confirmation(&cluster.txn_ctx(), &requested);

@@ -12,7 +12,7 @@ async fn hurried() -> TestNode {
 }
 
 impl TestNode {
-    async fn get(&self, name: &str) -> v1::Key {
+    pub(super) async fn get(&self, name: &str) -> v1::Key {
         call!(self.admin, KeysClient.get_key(GetKeyRequest { name: key(name) })).unwrap().key.unwrap()
     }
 
@@ -43,7 +43,7 @@ impl TestNode {
         self.get("absent").await.versions[0].state().as_str_name().replace("KEY_VERSION_STATE_", "").to_lowercase()
     }
 
-    async fn try_create(&self, name: &str, with: v1::CreateKeyRequest) -> String {
+    pub(super) async fn try_create(&self, name: &str, with: v1::CreateKeyRequest) -> String {
         outcome(
             &KeysClient::new(self.node.routes())
                 .create_key(self.admin.asks(v1::CreateKeyRequest { name: key(name), ..with }))
@@ -56,7 +56,7 @@ fn waiting(wait: Option<prost_types::Duration>) -> v1::CreateKeyRequest {
     v1::CreateKeyRequest { destroy_scheduled_duration: wait, ..Default::default() }
 }
 
-fn rotating(period: Option<prost_types::Duration>) -> v1::CreateKeyRequest {
+pub(super) fn rotating(period: Option<prost_types::Duration>) -> v1::CreateKeyRequest {
     v1::CreateKeyRequest { rotation_period: period, ..Default::default() }
 }
 

@@ -5,6 +5,7 @@ mod algorithms;
 mod audit;
 mod batch;
 mod chunks;
+mod clocks;
 mod cluster;
 mod health;
 mod key_lifecycle;
@@ -56,9 +57,13 @@ impl TestNode {
     }
 
     async fn found_with(adjust: impl FnOnce(NodeConfig) -> NodeConfig) -> TestNode {
+        TestNode::found_in(&TestCluster::stopped(&[], false, false), adjust).await
+    }
+
+    /// As node 1 of that cluster.
+    async fn found_in(cluster: &TestCluster, adjust: impl FnOnce(NodeConfig) -> NodeConfig) -> TestNode {
         let (admin, app, mover) =
             (Person::new("service/admin"), Person::new("service/app"), Person::new("service/mover"));
-        let cluster = TestCluster::stopped(&[], false, false);
         let mut alone =
             NodeConfig { unseal: Unseal::Static(Secret32::copy_from(&[2; 32]).unwrap()), ..cluster.config(1) };
         alone.addresses.retain(|node, _| node.0 == 1);

@@ -22,7 +22,7 @@ impl AuditManager {
         let Some(kept) = self.service.config.audit_kept else { return Ok(None) };
         let key = &self.service.config.identity;
         // By the slower of this node's clock and cluster time, so that a wrong clock cannot remove young records.
-        let now = self.service.env.clock.now().min(self.service.ledger.view().revision().cluster_time);
+        let now = self.service.clock_watch.read().earlier().min(self.service.ledger.view().revision().cluster_time);
         let before = |age: Duration| UnixMs(now.0.saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX)));
         let failed = |why| {
             tracing::warn!(%why, "old files of the audit book could not be removed");

@@ -1,0 +1,96 @@
+//! Notices when this node's calendar leaps: when it moves more, or less, than the time that has elapsed. One bad time source sets the
+//! clocks of all voters, so their agreement does not prove that they are right.
+
+use claviger_core::decide::AHEAD_MS_MAX;
+use claviger_core::time::UnixMs;
+use claviger_env::clock::Clock;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Nothing is destroyed for this long after a leap. Operators have that time to set the clocks right.
+const DISTRUSTED_FOR: Duration = Duration::from_secs(86_400);
+/// Schedules are moved back only after the clock has been steady for this long.
+const SETTLED_AFTER: Duration = Duration::from_secs(600);
+
+pub(crate) struct ClockWatch {
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// Calendar minus stopwatch at the last reading, in milliseconds.
+    offset_ms: i64,
+    leap: Option<Leap>,
+    /// True if most voters had the same time when they were last asked, and there was no leap since.
+    confirmed: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Leap {
+    /// When the last one was seen, by the stopwatch.
+    at: Duration,
+    /// The offset before the first one.
+    offset_before_ms: i64,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct ClockReading {
+    pub now: UnixMs,
+    /// What the calendar would show without the leaps of the last day.
+    pub steady: UnixMs,
+    /// Time since the last leap, if that is less than a day.
+    pub since_leap: Option<Duration>,
+    pub confirmed: bool,
+}
+
+impl ClockReading {
+    /// The time that has passed by both counts.
+    pub(crate) fn earlier(&self) -> UnixMs {
+        self.now.min(self.steady)
+    }
+
+    pub(crate) fn is_settled(&self) -> bool {
+        self.since_leap.is_none_or(|since| since >= SETTLED_AFTER)
+    }
+}
+
+impl ClockWatch {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        let offset_ms = offset_ms(clock.now(), clock.awake_and_asleep());
+        ClockWatch { clock, state: Mutex::new(State { offset_ms, leap: None, confirmed: false }) }
+    }
+
+    /// Call it often: a leap that returns between two readings is not seen.
+    pub(crate) fn read(&self) -> ClockReading {
+        let mut state = self.state.lock();
+        let (now, elapsed) = (self.clock.now(), self.clock.awake_and_asleep());
+        let (before, offset) = (state.offset_ms, offset_ms(now, elapsed));
+        state.offset_ms = offset;
+        state.leap = state.leap.filter(|leap| elapsed.saturating_sub(leap.at) < DISTRUSTED_FOR);
+        if offset.abs_diff(before) > AHEAD_MS_MAX {
+            tracing::error!(
+                seconds = offset.saturating_sub(before) / 1_000,
+                clock = %now,
+                "this node's clock has leapt: it destroys nothing for a day; check the time of all nodes"
+            );
+            let offset_before_ms = state.leap.map_or(before, |leap| leap.offset_before_ms);
+            (state.leap, state.confirmed) = (Some(Leap { at: elapsed, offset_before_ms }), false);
+        }
+        let leapt_ms = state.leap.map_or(0, |leap| offset.saturating_sub(leap.offset_before_ms));
+        ClockReading {
+            now,
+            steady: UnixMs(now.0.saturating_add_signed(leapt_ms.saturating_neg())),
+            since_leap: state.leap.map(|leap| elapsed.saturating_sub(leap.at)),
+            confirmed: state.confirmed,
+        }
+    }
+
+    pub(crate) fn set_confirmed(&self, confirmed: bool) {
+        self.state.lock().confirmed = confirmed;
+    }
+}
+
+fn offset_ms(now: UnixMs, elapsed: Duration) -> i64 {
+    i64::try_from(now.0).unwrap_or(i64::MAX) - elapsed.as_millis() as i64
+}
