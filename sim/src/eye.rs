@@ -162,6 +162,11 @@ impl Eye {
         self.ring(view).keyring.terms()
     }
 
+    /// True if the state holds the audit record that travelled in this transaction, which was then accepted.
+    pub fn has_audit_record_of(&self, view: &LedgerView, txn: claviger_core::name::TxnId) -> bool {
+        view.record(&self.ring(view).keyring.audit_record_key(&txn.0)).is_some()
+    }
+
     /// A key as a node's records have it.
     pub fn key(&self, view: &LedgerView, name: &KeyName) -> Option<KeyRecord> {
         let ring = self.ring(view);

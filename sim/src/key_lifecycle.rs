@@ -2,14 +2,19 @@
 
 use crate::api::Errand;
 use crate::dice::Dice;
+use crate::invariants::Invariant;
 use crate::scene::Scene;
+use claviger_core::audit::OutcomeWord;
 use claviger_core::ciphertext::Context;
-use claviger_core::decide::KeyOptions;
+use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
+use claviger_core::error::UnavailableReason;
 use claviger_core::key::{Algorithm, KeyRecord, Labels, VersionState};
 use claviger_core::name::{KeyName, NodeId};
 use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
-use claviger_server::service::{CreateRequest, DecryptRequest, EncryptRequest, ReadOptions, VersionRequest};
+use claviger_server::service::{
+    CreateRequest, DecryptRequest, EncryptRequest, ReadOptions, UpdateRequest, VersionRequest,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +45,7 @@ pub async fn rotate_and_destroy(scene: Arc<Scene>) {
         tokio::time::sleep(Duration::from_millis(owner.dice.roll(2_000..8_000))).await;
         let Some(node) = owner.dice.pick(&scene.cluster.counted()).copied() else { continue };
         match owner.check(node, began) {
+            Some(_) if owner.dice.once_in(4) => owner.hang_up(node).await,
             Some(key) => owner.act(node, &key).await,
             None => owner.create(node).await,
         }
@@ -57,7 +63,26 @@ impl KeyOwner {
             let waited = self.asked.get(&version.number).map(|asked| now - *asked);
             lifecycle.destroyed(version.number, eye.material(&view, &key, version).is_some(), waited, WAIT);
         }
+        for record in
+            life.node.audit_records_from(0).iter().filter(|record| record.operation == Some(Operation::UpdateKey))
+        {
+            let Some(txn) = record.txn else { continue };
+            let is_late = record.outcome == OutcomeWord::of::<()>(&Err(UnavailableReason::Deadline.into()));
+            self.scene.board.expect(Invariant::Audit, !is_late || !eye.has_audit_record_of(&view, txn), || {
+                format!("node {node} has recorded a change that took effect as `deadline`")
+            });
+        }
         Some(key)
+    }
+
+    /// Asks for a change, and leaves at some step of it.
+    async fn hang_up(&self, node: NodeId) {
+        let change = UpdateKeyRequest { labels: Some(Labels::new()), ..UpdateKeyRequest::default() };
+        let req = UpdateRequest { name: self.name.clone(), change, request: None };
+        let patience = Duration::from_micros(self.dice.spread(500, 300_000));
+        Errand { patience, ..self.errand(Operation::UpdateKey) }
+            .run(node, |life, ctx| Box::pin(async move { life.node.service().update_key(ctx, req).await }))
+            .await;
     }
 
     async fn create(&self, node: NodeId) {

@@ -10,6 +10,7 @@ pub mod command;
 pub mod dice;
 pub mod disk;
 pub mod entropy;
+mod expiry;
 pub mod eye;
 pub mod faults;
 pub mod history;

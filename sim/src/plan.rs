@@ -68,7 +68,7 @@ pub enum Kind {
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Kind; 26] = [
+    pub const ALL: [Kind; 27] = [
         Kind::IsolateLeader,
         Kind::Partition,
         Kind::OneWay,
@@ -95,6 +95,7 @@ impl Kind {
         Kind::SealOne,
         Kind::SealAll,
         Kind::Transfer,
+        Kind::BadTimeSource,
     ];
 
     /// Whether a node is lost to it for good: at most a minority may be.
@@ -316,7 +317,8 @@ impl Plan {
     }
 
     fn draw_faults(&self, dice: &Dice) -> Vec<Fault> {
-        let late = |kind: &Kind| matches!(kind, Kind::SnapshotBlows | Kind::RaftMuted | Kind::FarCut);
+        let late =
+            |kind: &Kind| matches!(kind, Kind::SnapshotBlows | Kind::RaftMuted | Kind::FarCut | Kind::BadTimeSource);
         let drawn = Kind::ALL.into_iter().filter(|kind| !late(kind));
         let mut on: Vec<Kind> = drawn.filter(|_| dice.roll(0..5) < 3).collect();
         // A disk lost for good is rare, and leaves the rest with less to lose.

@@ -421,6 +421,7 @@ impl Stage {
             two_go_on_alone(&self.scene).await;
         }
         people.abort();
+        crate::expiry::let_a_day_pass(&self.scene).await;
     }
 
     /// Waits until Raft's membership is the roster's: whoever leads brings it there. A node that is to vote and was lost before

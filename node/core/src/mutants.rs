@@ -93,6 +93,10 @@ mutants! {
     DestroyedByOneClock "destroyed-by-one-clock";
     /// A node destroys versions although its clock has leapt.
     LeapIgnored "leap-ignored";
+    /// Only the first page of requests is checked for expired ones.
+    FewRequestsExpire "few-requests-expire";
+    /// A change whose caller hangs up is recorded as `deadline`.
+    HangUpNotFollowed "hang-up-not-followed";
     /// Cached rights that were current once always count as current.
     RightsSeenOnce "rights-seen-once";
     /// A response is sent however old the state is that it was made from.

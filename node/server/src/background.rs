@@ -9,7 +9,7 @@ use crate::unsealer::{Unsealer, attend, follow_terms, gather, probe};
 use claviger_core::decide;
 use claviger_core::error::Error;
 use claviger_core::feature_level::FeatureLevel;
-use claviger_core::name::TxnId;
+use claviger_core::{buggify, mutation};
 use claviger_env::{entropy, runtime};
 use claviger_ledger::RaftRole;
 use futures_util::future::select;
@@ -29,8 +29,9 @@ const STATIC_AGAIN: Duration = Duration::from_secs(1);
 /// How often first uses of keys are stored, and how many in one transaction.
 const USES_EVERY: Duration = Duration::from_secs(1);
 const USES_AT_ONCE: usize = 128;
-/// Requests that are checked at once.
-const REQUESTS_AT_ONCE: usize = 256;
+/// Requests that are checked at once, and the pause between such steps. A transaction deletes less than twice as many.
+const REQUESTS_AT_ONCE: usize = claviger_core::txn::WRITES_MAX / 2;
+const STEP_EVERY: Duration = Duration::from_millis(20);
 
 /// Starts the node's periodic tasks. Each ends when the node is dropped.
 pub(crate) fn start(unsealer: &Arc<Unsealer>, health: Health) {
@@ -79,13 +80,11 @@ async fn finish_resharing(unsealer: Weak<Unsealer>) {
 }
 
 async fn expire_requests(service: Weak<Service>) {
-    let mut after = None;
     loop {
         runtime::sleep(EXPIRE_EVERY).await;
         let Some(service) = service.upgrade() else { return };
-        match service.expire_some(after).await {
-            Ok(next) => after = next,
-            Err(why) => tracing::debug!(%why, "expired requests wait"),
+        if let Err(why) = service.delete_expired().await {
+            tracing::debug!(%why, "expired requests wait");
         }
     }
 }
@@ -149,15 +148,28 @@ impl Service {
         Ok(uses.len() == USES_AT_ONCE)
     }
 
-    /// Deletes expired requests after `after`, and returns where to continue. Several nodes do this; one of them is accepted.
-    async fn expire_some(&self, after: Option<[u8; 32]>) -> Result<Option<[u8; 32]>, Error> {
-        let (txn, next) = {
-            let (opened, view) = (self.seal.opened()?, self.ledger.view());
-            let id = TxnId(entropy::fresh(&*self.env.entropy).spend());
-            decide::expire_requests(&opened.txn_ctx(&view, self.env.clock.now()), after, REQUESTS_AT_ONCE, id)?
-        };
-        if let Some(txn) = txn {
-            self.bookkeeping(txn).await?;
+    /// Deletes all expired requests and approvals. Several nodes do this; one of them is accepted.
+    async fn delete_expired(&self) -> Result<(), Error> {
+        let (mut after, mut expired) = (None, Vec::new());
+        let at_once = if buggify!("requests expire in small steps") { 8 } else { REQUESTS_AT_ONCE };
+        loop {
+            let txn = {
+                let (opened, view) = (self.seal.opened()?, self.ledger.view());
+                let txn_ctx = opened.txn_ctx(&view, self.env.clock.now());
+                let found;
+                (found, after) = decide::expired_requests(&txn_ctx, after, at_once);
+                expired.extend(found);
+                let is_full = expired.len() >= at_once || after.is_none();
+                let batch = if is_full { std::mem::take(&mut expired) } else { Vec::new() };
+                decide::delete_requests(&txn_ctx, &batch, &mut entropy::drbg(&*self.env.entropy))
+            };
+            if let Some(txn) = txn {
+                self.bookkeeping(txn).await?;
+            }
+            if after.is_none() || mutation!(FewRequestsExpire) {
+                break;
+            }
+            runtime::sleep(STEP_EVERY).await;
         }
         let petitions = {
             let (opened, view) = (self.seal.opened()?, self.ledger.view());
@@ -167,7 +179,7 @@ impl Service {
         if let Some(txn) = petitions {
             self.bookkeeping(txn).await?;
         }
-        Ok(next)
+        Ok(())
     }
 }
 

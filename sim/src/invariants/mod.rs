@@ -71,6 +71,8 @@ pub enum Invariant {
     Destroyed,
     /// No version is destroyed before its waiting period has passed.
     NotEarly,
+    /// The state does not keep what changes leave behind.
+    Bounded,
     /// Time never goes back.
     Time,
     /// When faults end for a quorum the cluster answers again, in bounded time.
@@ -81,7 +83,7 @@ pub enum Invariant {
 
 impl Invariant {
     /// All of them.
-    pub const ALL: [Invariant; 23] = [
+    pub const ALL: [Invariant; 24] = [
         Invariant::Survives,
         Invariant::Linearizable,
         Invariant::Versions,
@@ -102,6 +104,7 @@ impl Invariant {
         Invariant::RotatedOnce,
         Invariant::Destroyed,
         Invariant::NotEarly,
+        Invariant::Bounded,
         Invariant::Time,
         Invariant::Liveness,
         Invariant::Sound,
@@ -131,6 +134,7 @@ impl fmt::Display for Invariant {
             Invariant::RotatedOnce => "rotated-once",
             Invariant::Destroyed => "destroyed",
             Invariant::NotEarly => "not-early",
+            Invariant::Bounded => "bounded",
             Invariant::Time => "time",
             Invariant::Liveness => "liveness",
             Invariant::Sound => "sound",

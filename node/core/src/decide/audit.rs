@@ -1,37 +1,33 @@
 //! Audit data in the ledger: signed heads of audit logs, and audit records that travelled in transactions.
 
 use super::TxnContext;
+use super::draft::unasked;
 use crate::audit::SignedHead;
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::InternalError;
-use crate::name::TxnId;
 use crate::record::{Collection, RecordKey, Table, TenantTag};
-use crate::txn::{Effect, Precondition, Put, Txn};
+use crate::txn::{Put, Txn};
+use std::collections::BTreeSet;
 
 /// Audit records that one head removes, at most.
 pub const CLOSED_MAX: usize = 256;
 
-/// Stores the newest head of a node's audit log, and deletes the audit records in `closed`: they travelled in
+/// Stores the newest head of a node's audit log, if one is given, and deletes the audit records in `closed`: they travelled in
 /// transactions, and the node's audit log now has them with their outcome. Background work of that node, without a
 /// permit.
 ///
 /// # Panics
 /// If `closed` has more than [`CLOSED_MAX`] entries.
-pub fn audit_head(txn_ctx: &TxnContext<'_>, head: &SignedHead, closed: &[RecordKey], drbg: &mut Drbg) -> Txn {
-    assert!(closed.len() <= CLOSED_MAX, "whoever closes pages counts them");
-    let key = RecordKey::numbered(Table::AuditHead, head.head.node.0);
-    let deletes: Vec<RecordKey> = closed.iter().copied().filter(|page| txn_ctx.view.record(page).is_some()).collect();
-    let written = std::iter::once(&key).chain(&deletes);
-    Txn {
-        id: TxnId(drbg.fresh().spend()),
-        txn_count: txn_ctx.txn_count,
-        decided_at: txn_ctx.now,
-        preconditions: written.map(|k| Precondition::Exact(*k, txn_ctx.view.version(k))).collect(),
-        puts: vec![Put { key, value: head.to_bytes() }],
-        deletes,
-        effect: Effect::Records,
-    }
+pub fn audit_head(txn_ctx: &TxnContext<'_>, head: Option<&SignedHead>, closed: &[RecordKey], drbg: &mut Drbg) -> Txn {
+    assert!(closed.len() <= CLOSED_MAX, "the caller counts the closed records");
+    let put = |head: &SignedHead| Put {
+        key: RecordKey::numbered(Table::AuditHead, head.head.node.0),
+        value: head.to_bytes(),
+    };
+    let deletes: BTreeSet<RecordKey> =
+        closed.iter().copied().filter(|page| txn_ctx.view.record(page).is_some()).collect();
+    unasked(txn_ctx, Vec::new(), head.map(put).into_iter().collect(), deletes.into_iter().collect(), drbg)
 }
 
 /// Up to `limit` audit records that travelled in transactions, after the tag `after`, in canonical bytes. After

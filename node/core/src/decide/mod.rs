@@ -64,7 +64,7 @@ pub use objects::{
     NewObject, ObjectList, ObjectQuery, activate_object, create_object, destroy_object, list_objects, open_object,
     read_object, register_object, revoke_object, update_object,
 };
-pub use requests::{REQUEST_KEPT_MS, Replayed, RequestRecord, expire_requests, replay};
+pub use requests::{REQUEST_KEPT_MS, Replayed, RequestRecord, delete_requests, expired_requests, replay};
 pub use roles::{
     DENIED_MAX, Role, RoleCursor, RoleList, allow_certificate, delete_role, deny_certificate, list_denied, list_roles,
     read_role, set_role,

@@ -1,19 +1,19 @@
 //! Idempotent requests: the transaction of a request stores its outcome for a day, so that a repeated request gets the
 //! same answer.
 
+use super::draft::unasked;
 use super::{IdempotencyKey, TxnContext};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::error::{Error, InternalError, InvalidRequest};
-use crate::name::{Digest, TxnId};
+use crate::drbg::Drbg;
+use crate::error::{Error, InvalidRequest};
+use crate::name::Digest;
 use crate::policy::{Action, Operation, Permit};
-use crate::record::{Collection, RECORD_BYTES_MAX, Table, TenantTag, Version};
+use crate::record::{Collection, RECORD_BYTES_MAX, Record, RecordKey, Table, TenantTag, Version};
 use crate::time::UnixMs;
-use crate::txn::{Effect, Precondition, Txn};
+use crate::txn::{Precondition, Txn};
 
 /// How long a request is remembered, in milliseconds of cluster time.
 pub const REQUEST_KEPT_MS: u64 = 24 * 60 * 60 * 1_000;
-/// Request records that one transaction deletes, at most.
-const EXPIRED_AT_ONCE_MAX: usize = 256;
 
 const FORMAT: u16 = 1;
 
@@ -79,33 +79,26 @@ pub fn replay<A: Action>(
     Ok(Some(Replayed { outcome: record.outcome, version }))
 }
 
-/// A transaction that deletes expired requests, if there are any among the next `scan` after `after`; and where to
-/// continue, if there are more. Background work of a node, without a permit.
-pub fn expire_requests(
+/// The expired requests among the next `scan` after `after`; and where to continue, if there may be more. A record that cannot be read
+/// stays.
+pub fn expired_requests(
     txn_ctx: &TxnContext<'_>,
     after: Option<[u8; 32]>,
     scan: usize,
-    id: TxnId,
-) -> Result<(Option<Txn>, Option<[u8; 32]>), InternalError> {
+) -> (Vec<(RecordKey, Version)>, Option<[u8; 32]>) {
     let all = Collection { table: Table::Request, tenant: TenantTag::default() };
     let found = txn_ctx.view.members(&all, after, scan);
-    let next = (found.len() == scan).then(|| found.last().map(|(key, _)| key.tag)).flatten();
-    let mut expired = Vec::new();
-    for (key, record) in &found {
-        let request: RequestRecord = txn_ctx.sealed_records().value(key, record)?;
-        if request.expires <= txn_ctx.now && expired.len() < EXPIRED_AT_ONCE_MAX {
-            expired.push((*key, record.version));
-        }
-    }
-    if expired.is_empty() {
-        return Ok((None, next));
-    }
-    let mut preconditions = vec![Precondition::AtLeast(txn_ctx.now)];
-    preconditions.extend(expired.iter().map(|(key, version)| Precondition::Exact(*key, *version)));
-    let deletes = expired.into_iter().map(|(key, _)| key).collect();
-    let (txn_count, decided_at) = (txn_ctx.txn_count, txn_ctx.now);
-    Ok((
-        Some(Txn { id, txn_count, decided_at, preconditions, puts: Vec::new(), deletes, effect: Effect::Records }),
-        next,
-    ))
+    let next = found.last().filter(|_| found.len() == scan).map(|(key, _)| key.tag);
+    let is_expired = |(key, record): &&(RecordKey, Record)| {
+        txn_ctx.sealed_records().value::<RequestRecord>(key, record).is_ok_and(|request| request.expires <= txn_ctx.now)
+    };
+    (found.iter().filter(is_expired).map(|(key, record)| (*key, record.version)).collect(), next)
+}
+
+/// Deletes those of the `expired` requests that are still there: at most [`crate::txn::WRITES_MAX`]. Background work of a node, without a
+/// permit.
+pub fn delete_requests(txn_ctx: &TxnContext<'_>, expired: &[(RecordKey, Version)], drbg: &mut Drbg) -> Option<Txn> {
+    let unchanged = expired.iter().filter(|(key, version)| txn_ctx.view.version(key) == *version);
+    let deletes: Vec<RecordKey> = unchanged.map(|(key, _)| *key).collect();
+    (!deletes.is_empty()).then(|| unasked(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), deletes, drbg))
 }

@@ -251,15 +251,14 @@ fn requests_are_forgotten_after_a_day() {
     for n in 0..3 {
         act(&mut cluster, Do::Create, &format!("k{n}"), request(n, "create")).unwrap();
     }
-    let none = expire_requests(&cluster.txn_ctx(), None, 100, TxnId([1; 16])).unwrap();
-    assert!(none.0.is_none() && none.1.is_none());
+    assert_eq!(expired_requests(&cluster.txn_ctx(), None, 100), (Vec::new(), None));
     cluster.now = cluster.now.plus_ms(REQUEST_KEPT_MS);
-    let (txn, next) = expire_requests(&cluster.txn_ctx(), None, 2, TxnId([1; 16])).unwrap();
-    cluster.apply(&txn.unwrap()).unwrap();
+    let ((expired, next), mut luck) = (expired_requests(&cluster.txn_ctx(), None, 2), cluster.luck());
+    cluster.apply(&delete_requests(&cluster.txn_ctx(), &expired, &mut luck).unwrap()).unwrap();
     assert_eq!(cluster.live(Table::Request), 1);
-    let (txn, next) = expire_requests(&cluster.txn_ctx(), next, 2, TxnId([2; 16])).unwrap();
-    cluster.apply(&txn.unwrap()).unwrap();
-    assert_eq!((cluster.live(Table::Request), next), (0, None));
+    assert!(delete_requests(&cluster.txn_ctx(), &expired, &mut luck).is_none());
+    let (last, end) = expired_requests(&cluster.txn_ctx(), next, 2);
+    assert_eq!((last.len(), end), (1, None));
 }
 
 #[test]
@@ -568,7 +567,7 @@ fn an_audit_head_replaces_the_one_before_and_ends_closed_pages() {
     let head = book.sign(&seeded(1), cluster.now, &mut Vec::new());
     for _ in 0..2 {
         let mut luck = cluster.luck();
-        let txn = audit_head(&cluster.txn_ctx(), &head, &closed, &mut luck);
+        let txn = audit_head(&cluster.txn_ctx(), Some(&head), &closed, &mut luck);
         cluster.apply(&txn).unwrap();
     }
     assert_eq!(open::<crate::audit::SignedHead>(&cluster, RecordKey::numbered(Table::AuditHead, 1)), head);

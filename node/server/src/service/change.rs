@@ -200,11 +200,13 @@ impl Service {
 /// say so.
 async fn settle_even_if_abandoned(ctx: &RequestContext, txn: Txn) -> Result<Settled, Error> {
     let (service, abandoned, id) = (ctx.service.clone(), ctx.if_abandoned(), txn.id);
+    let abandoned = Some(abandoned).filter(|_| !mutation!(HangUpNotFollowed));
     let (answer, answered) = oneshot::channel();
     runtime::spawn(async move {
         let settled = service.settle(txn).await;
         // The send fails if the caller has hung up. It may also hang up later, while its answer waits for other nodes.
         let _ = answer.send(settled.clone());
+        let Some(abandoned) = abandoned else { return };
         let Ok(ctx) = abandoned.await else { return };
         let outcome = settled.and_then(|settled| match settled {
             Settled::Accepted(version) => Ok(version),

@@ -7,6 +7,7 @@ mod batch;
 mod chunks;
 mod clocks;
 mod cluster;
+mod growth;
 mod health;
 mod key_lifecycle;
 mod pipeline;

@@ -89,7 +89,9 @@ async fn sign_log(audit: Weak<AuditManager>) {
         if is_open {
             runtime::sleep(HEAD_EVERY).await;
         }
-        if signed.is_ok() && newest.changed().await.is_err() {
+        // Calls that ended meanwhile may have left their records in the ledger.
+        let is_left = is_open && audit.upgrade().is_some_and(|audit| !audit.service.audit_log.closed.lock().is_empty());
+        if signed.is_ok() && !is_left && newest.changed().await.is_err() {
             return;
         }
     }

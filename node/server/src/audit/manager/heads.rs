@@ -8,7 +8,7 @@ use claviger_core::error::{Error, InternalError, UnavailableReason};
 use claviger_core::keyring::Keyring;
 use claviger_core::name::{Digest, TxnId};
 use claviger_core::record::{RecordKey, Table, View};
-use claviger_env::entropy;
+use claviger_env::{entropy, runtime};
 use claviger_ledger::LedgerView;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -36,24 +36,33 @@ impl Closed {
 
 /// Closed records that wait until a signed head covers their outcomes. Then they are removed from the ledger.
 #[derive(Default)]
-pub(crate) struct ClosedRecords(VecDeque<Closed>);
+pub(crate) struct ClosedRecords {
+    records: VecDeque<Closed>,
+    /// A signed head that could not be stored yet.
+    head: Option<SignedHead>,
+}
 
 impl ClosedRecords {
     /// Adds one. Above the limit the oldest is dropped here, and stays in the ledger until the node opens again.
     pub(crate) fn add(&mut self, page: Closed) {
-        if self.0.len() == CLOSED_KEPT_MAX {
-            self.0.pop_front();
+        if self.records.len() == CLOSED_KEPT_MAX {
+            self.records.pop_front();
         }
-        self.0.push_back(page);
+        self.records.push_back(page);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.records.is_empty()
     }
 
     fn take(&mut self, count: usize) -> Vec<Closed> {
-        let count = count.min(self.0.len());
-        self.0.drain(..count).collect()
+        let count = count.min(self.records.len());
+        self.records.drain(..count).collect()
     }
 
-    fn put_back(&mut self, pages: Vec<Closed>) {
-        pages.into_iter().rev().for_each(|page| self.0.push_front(page));
+    fn put_back(&mut self, pages: Vec<Closed>, head: Option<SignedHead>) {
+        self.head = head;
+        pages.into_iter().rev().for_each(|page| self.records.push_front(page));
     }
 }
 
@@ -78,31 +87,34 @@ impl AuditManager {
     /// Signs the audit log and stores its head in the ledger while the node is open. Removes from the ledger the stored records whose
     /// outcomes the head covers.
     pub(crate) async fn sign_head(&self) -> Result<(), Error> {
-        if !self.service.seal.is_open() || self.service.audit_log.unsigned() == 0 {
+        let log = &self.service.audit_log;
+        // Only these: the head does not cover calls that end during the sync.
+        let mut covered = log.closed.lock().records.len();
+        if !self.service.seal.is_open() || (log.unsigned() == 0 && covered == 0) {
             return Ok(());
         }
-        // Only these: the head does not cover calls that end during the sync.
-        let covered = self.service.audit_log.closed.lock().0.len().min(CLOSED_MAX);
-        let signed = self
-            .service
-            .audit_log
-            .sign(&self.service.config.identity, self.service.env.clock.now())
-            .map_err(|_| UnavailableReason::AuditLogFull)?;
-        self.service.audit_log.sync().await.map_err(|_| UnavailableReason::AuditLogFull)?;
-        let Some(head) = signed else { return Ok(()) };
-        let closed = self.service.audit_log.closed.lock().take(covered);
+        let signed = log.sign(&self.service.config.identity, self.service.env.clock.now());
+        let mut head = signed.map_err(|_| UnavailableReason::AuditLogFull)?.or(log.closed.lock().head.take());
+        log.sync().await.map_err(|_| UnavailableReason::AuditLogFull)?;
         let place = RecordKey::numbered(Table::AuditHead, self.service.config.node.0);
-        let first = self.service.ledger.view().record(&place).is_none();
-        let done = self.put_head(&head, &closed).await;
-        if !matches!(done, Ok(true)) {
-            self.service.audit_log.closed.lock().put_back(closed);
-        } else if first && self.service.config.by_peers {
+        let first = head.is_some() && self.service.ledger.view().record(&place).is_none();
+        while head.is_some() || covered > 0 {
+            let closed = log.closed.lock().take(covered.min(CLOSED_MAX));
+            covered = covered.saturating_sub(CLOSED_MAX);
+            let done = self.put_head(head.as_ref(), &closed).await;
+            if done != Ok(true) {
+                log.closed.lock().put_back(closed, head);
+                return done.map(drop);
+            }
+            head = None;
+        }
+        if first && self.service.config.by_peers {
             tracing::info!("from now on other nodes open this node when it starts again");
         }
-        done.map(|_| ())
+        Ok(())
     }
 
-    async fn put_head(&self, head: &SignedHead, closed: &[Closed]) -> Result<bool, Error> {
+    async fn put_head(&self, head: Option<&SignedHead>, closed: &[Closed]) -> Result<bool, Error> {
         let txn = {
             let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
             let places: Vec<_> = closed.iter().map(|page| page.place(&opened.keyring)).collect();
@@ -137,6 +149,7 @@ impl AuditManager {
                 Some((place, _)) if left.len() == RECORDS_AT_ONCE => after = Some(place.tag),
                 Some(_) | None => return Ok(()),
             }
+            runtime::yield_now().await;
         }
     }
 
