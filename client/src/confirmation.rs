@@ -45,7 +45,24 @@ impl Client {
         Send: Fn(Channel, Request<Ask>) -> Sent,
         Sent: Future<Output = Result<Response<Answer>, Status>>,
     {
-        let signer = match (self.call(Repeat::Always, ask.clone(), &send).await, self.signer()) {
+        self.call_confirmed_with(Repeat::Always, method, ask, send).await
+    }
+
+    /// As [`Client::call_confirmed`], for a change that may not be safe to repeat.
+    pub(crate) async fn call_confirmed_with<Ask, Answer, Send, Sent>(
+        &self,
+        repeat: Repeat,
+        method: &str,
+        ask: Ask,
+        send: Send,
+    ) -> Result<Answer, Error>
+    where
+        Ask: Message + Clone,
+        Answer: Dated,
+        Send: Fn(Channel, Request<Ask>) -> Sent,
+        Sent: Future<Output = Result<Response<Answer>, Status>>,
+    {
+        let signer = match (self.call(repeat, ask.clone(), &send).await, self.signer()) {
             (Err(Error::Refused { reason, .. }), Some(signer)) if reason == UNCONFIRMED => signer,
             (answer, _) => return answer,
         };
@@ -55,7 +72,7 @@ impl Client {
             request.metadata_mut().insert_bin("claviger-signature-bin", MetadataValue::from_bytes(&signature));
             send(channel, request)
         };
-        self.call(Repeat::Always, ask, signed).await
+        self.call(repeat, ask, signed).await
     }
 
     /// A node with an empty disk reports its status too, but knows no lineage.

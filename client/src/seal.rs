@@ -166,7 +166,7 @@ impl Client {
     /// Deals new shares. *Once*: a second deal would make the shares in the first answer worthless.
     pub async fn begin_resharing(&self, ask: v1::BeginResharingRequest) -> Result<v1::BeginResharingResponse, Error> {
         let send = |channel, ask| async move { seal(channel).begin_resharing(ask).await };
-        self.call(Repeat::Unsent, ask, send).await
+        self.call_confirmed_with(Repeat::Unsent, "Seal/BeginResharing", ask, send).await
     }
 
     /// The resharing that is under way.

@@ -8,7 +8,7 @@ use super::{Decision, IdempotencyKey, TxnContext, TxnMetadata, newest_header};
 use crate::approval::{APPROVAL_BYTES_MAX, Approval, ApprovalPolicy, ApprovalRecord, CAN_WAIT, PendingApproval};
 use crate::codec::Canonical;
 use crate::crypto::sha256;
-use crate::custody::decide::reshare::custodians;
+use crate::custody::decide::reshare::{custodians, dealt};
 use crate::custody::decide::root_key::slots;
 use crate::custody::decide::slots::takes_both;
 use crate::drbg::Drbg;
@@ -76,6 +76,11 @@ pub fn approved<T>(
     let for_holders = requested.operation == Operation::ConsentToResharing && requested.asked.is_some();
     let listed = CAN_WAIT.contains(&requested.operation) || ALSO_DANGEROUS.contains(&requested.operation);
     if !listed && !sets_policy && !for_holders {
+        // Dealing new shares must not wait for a lost security key. But the shares that it discards may be the last that can open
+        // the cluster.
+        if requested.operation == Operation::BeginResharing && dealt(txn_ctx)?.is_some() {
+            check_confirmation(txn_ctx, requested)?;
+        }
         return Ok(Verdict::Go(decision));
     }
     // Members below that level cannot read a precondition on this table.

@@ -131,7 +131,7 @@ fn rotation(is_harmless: bool, since: UnixMs, period_ms: u64) -> Result<Option<R
 /// Adds a version, and makes it or the key's next version the primary one. Older versions still decrypt.
 ///
 /// # Errors
-/// `NotFound`, `Disabled`, `TooMany`.
+/// `NotFound`, `Disabled`, `TooMany`; `Unmet` if a program would restart a key that was stopped.
 pub fn rotate_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RotateKey>,
@@ -140,6 +140,10 @@ pub fn rotate_key(
 ) -> Result<Decision<KeyRecord>, Error> {
     let (mut key, _) = present(txn_ctx, &permit)?;
     key.working()?;
+    if key.encrypting().is_err() && !permit.has_role(RoleKind::Administrator) {
+        let why = "the primary version of this key is disabled or destroyed, or waits for that: ask an administrator to rotate or restore it";
+        return Err(InvalidRequest::Unmet(why).into());
+    }
     let mut draft = Draft::by(txn_ctx, &permit);
     rotate(txn_ctx, &mut draft, &mut key, txn_ctx.date(), drbg)?;
     written(draft, txn_ctx, key, metadata, drbg)

@@ -166,8 +166,10 @@ pub(super) fn check_confirmation(txn_ctx: &TxnContext<'_>, requested: &Requested
     if record.of(by).next().is_none() {
         return Err(ConfirmationRefused::NoKey.into());
     }
-    // Without a request id, one signature could make the same change several times.
-    asked.ok_or(InvalidRequest::BadRequest("a request id, as the call needs a security key: use `claviger`"))?;
+    // Without a request id, one signature could make the same change several times. The request for new shares has no such field.
+    if asked.is_none() && operation != Operation::BeginResharing {
+        return Err(InvalidRequest::BadRequest("a request id, as the call needs a security key: use `claviger`").into());
+    }
     let confirmation = confirmation.ok_or(InvalidRequest::Unconfirmed)?;
     // Cluster time may have run ahead, so the node's clock decides.
     if confirmation.time.0.abs_diff(txn_ctx.clock.0) > CONFIRMATION_MS_MAX {

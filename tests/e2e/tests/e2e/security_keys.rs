@@ -116,6 +116,13 @@ async fn dangerous_calls_need_pin_and_touch() {
     ] {
         assert_eq!(must(&root, line).stderr.matches("needs the PIN and a touch").count(), 1, "{line}");
     }
+    let deal = |folder: &str, option: &str| {
+        format!("operator refresh --out {} {option}", cluster.folder.join(folder).display())
+    };
+    let without_key = cluster.tool(&cluster.administrator);
+    must(&without_key, deal("first", "").trim_end());
+    refused(&without_key, &deal("second", "--discard --security-key /nowhere"), "/nowhere: No such file");
+    assert!(must(&root, &deal("second", "--discard")).stderr.contains("BeginResharing needs the PIN"));
     must(&root, "key disable invoices");
     assert!(with_custodians(&cluster, &root, "key enable invoices").stderr.contains("touch"));
     let log = must(&cluster.tool(&cluster.auditor), "audit search --operation EnableKey --refused").text();

@@ -243,3 +243,23 @@ fn a_change_whose_caller_hangs_up_is_recorded_with_its_outcome() {
         assert!(unanswered_rotations > 0);
     });
 }
+
+#[test]
+fn refuses_a_program_that_would_restart_a_stopped_key() {
+    simulate(async {
+        let node = TestNode::found().await;
+        node.grant(v1::KeyGrant { key: key("*"), manage: true, ..Default::default() }).await;
+        node.create("absent").await;
+        let rotate =
+            async || outcome(&call!(node.app, KeysClient.rotate_key(RotateKeyRequest { name: key("absent") })));
+        assert_eq!([node.change("disable").await, rotate().await], ["ok", "bad_request"]);
+        call!(
+            node.admin,
+            KeysClient.destroy_key_version(DestroyKeyVersionRequest { name: key("absent"), all_versions: true })
+        )
+        .unwrap();
+        assert_eq!((rotate().await.as_str(), node.get("absent").await.versions.len()), ("bad_request", 1));
+        node.rotate("absent").await;
+        assert_eq!(rotate().await, "ok");
+    });
+}

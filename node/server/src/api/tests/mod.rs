@@ -92,6 +92,15 @@ impl TestNode {
         test_node
     }
 
+    /// Replaces the rights of `app`.
+    async fn give(&self, grant: v1::KeyGrant) {
+        let kinds = vec![v1::RoleKind::KeyUser.into()];
+        let role =
+            Some(v1::Role { identity: self.app.identity.to_string(), kinds, keys: vec![grant], ..Default::default() });
+        let req = v1::SetRoleRequest { role, ..Default::default() };
+        RolesClient::new(self.node.routes()).set_role(self.admin.asks(req)).await.unwrap();
+    }
+
     fn crypto(&self) -> CryptoClient<Routes> {
         CryptoClient::new(self.node.routes())
     }
