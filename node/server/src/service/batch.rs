@@ -3,13 +3,16 @@
 use super::caller_access::CallerAccess;
 use super::crypto::{ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyUse, ReEncryptRequest};
 use super::items::{Items, Keys};
-use super::{ReadOptions, RequestContext, Service};
+use super::workers::compute_in_turns;
+use super::{ReadOptions, Reading, RequestContext, Service};
 use crate::key_cache::{Decrypted, Encrypted, ReEncrypted};
 use claviger_core::audit::OutcomeWord;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::mutation;
 use claviger_core::policy::action::{BatchDecrypt, BatchEncrypt, BatchReEncrypt};
 use claviger_core::policy::{Action, Cluster};
+use claviger_core::record::View;
+use claviger_core::txn::Precondition;
 
 pub const BATCH_ITEMS_MAX: usize = 100;
 /// Most bytes of all plaintexts or ciphertexts of a batch. With a hundred contexts of full length and the names, request and answer still
@@ -86,12 +89,28 @@ impl Service {
         U: KeyUse,
     {
         ctx.holds(req.begun());
-        let mut work = move |access: &CallerAccess<'_>| each(access, &req.items);
+        let BatchRequest { mut items, read } = req;
         for _ in 0..ATTEMPTS_MAX {
-            let (_admitted, mut reading) = self.long_call(ctx, req.read).await?;
+            let (_admitted, mut reading) = self.long_call(ctx, read).await?;
             let _leave = self.permit::<A>(ctx.caller()?, Cluster, &reading)?;
-            let answers;
-            ((answers, work), reading) = self.compute(ctx, reading, req.read, work).await?;
+            let fast = CallerAccess::new(self, ctx.caller()?, &reading).if_fast(|access| each(access, &items));
+            let answers = match fast {
+                Some(answers) => answers,
+                None => {
+                    let (before, start) = (self.relied_on::<A, U>(ctx, &reading, &items)?, (reading.age_limit(), read));
+                    drop(reading);
+                    let answer = |item: &Result<U, Error>, _: &Reading, access: &CallerAccess<'_>| one(access, item);
+                    let turns = compute_in_turns(&ctx.service, ctx.caller()?, start, ctx.time_left(), items, answer);
+                    let (answers, limit);
+                    (answers, items, limit) = Box::pin(turns).await;
+                    // The turns may take longer than a reading stays valid. The answers hold for the last one if nothing changed for them.
+                    reading = self.read_now(limit);
+                    if self.relied_on::<A, U>(ctx, &reading, &items)? != before {
+                        continue;
+                    }
+                    answers?
+                }
+            };
             if self.within(reading.age_limit()) {
                 ctx.rests_on(&reading);
                 ctx.items_came_to(answers.iter().map(OutcomeWord::of));
@@ -100,14 +119,29 @@ impl Service {
         }
         Err(UnavailableReason::Overloaded.into())
     }
+
+    /// The versions of the records that the answers depend on: the caller's rights, and the keys.
+    fn relied_on<A: Action<On = Cluster>, U: KeyUse>(
+        &self,
+        ctx: &RequestContext,
+        reading: &Reading,
+        items: &[Result<U, Error>],
+    ) -> Result<Vec<Precondition>, Error> {
+        let (permit, keyring) = (self.permit::<A>(ctx.caller()?, Cluster, reading)?, &reading.opened()?.keyring);
+        let names =
+            items.iter().flatten().map(KeyUse::keys).flat_map(|keys| [keys.resource, keys.destination]).flatten();
+        let keys =
+            names.map(|name| keyring.key_record(&name)).map(|key| Precondition::Exact(key, reading.view.version(&key)));
+        Ok(keys.chain(permit.preconditions().iter().copied()).collect())
+    }
+}
+
+fn one<U: KeyUse>(access: &CallerAccess<'_>, item: &Result<U, Error>) -> Result<U::Done, Error> {
+    item.as_ref().map_err(Clone::clone)?.attempt(access)
 }
 
 fn each<U: KeyUse>(access: &CallerAccess<'_>, items: &[Result<U, Error>]) -> Vec<Result<U::Done, Error>> {
-    let one = |item: &Result<U, Error>| match item {
-        Ok(req) => req.attempt(access),
-        Err(why) => Err(why.clone()),
-    };
-    let mut answers = items.iter().map(one).collect();
+    let mut answers = items.iter().map(|item| one(access, item)).collect();
     if mutation!(BadItemSpoils) {
         spoil(&mut answers);
     }

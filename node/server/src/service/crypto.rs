@@ -179,7 +179,7 @@ impl Service {
     }
 
     /// Runs `work` in place, or on a worker if it turns out to be slow. Gives it back, with the reading that it has used.
-    pub(super) async fn compute<T, W>(
+    async fn compute<T, W>(
         &self,
         ctx: &RequestContext,
         reading: Reading,

@@ -17,7 +17,7 @@ use super::crypto::{ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyUse, ReEncr
 use super::idle::{Touched, Watched};
 use super::items::Keys;
 use super::request_context::{Audited, Made};
-use super::workers::Worker;
+use super::workers::compute_in_turns;
 use super::{AgeLimit, ReadOptions, Reading, RequestContext, Service, answered_as};
 use crate::key_cache::{Decrypted, Encrypted, ReEncrypted};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
@@ -227,9 +227,12 @@ impl Service {
         // A task of its own: a stream that its caller does not read is not polled, and must hold neither a worker nor the keys.
         let (service, caller) = (self.clone(), caller.clone());
         let slow = runtime::spawn(async move {
-            match Worker::reserve(&service, &caller, (limit, read), service.config.request_wait).await {
-                Ok(worker) => worker.run(move |reading, access| (each(&items, reading, access), items)).await.0,
-                Err(why) => refused(why, items),
+            let answer = |item: &Item, reading: &Reading, access: &CallerAccess<'_>| {
+                answer_item(&item.ctx, &item.req, reading, access)
+            };
+            match compute_in_turns(&service, &caller, (limit, read), service.config.request_wait, items, answer).await {
+                (Ok(answers), items, _) => (answers, items),
+                (Err(why), items, _) => refused(why, items),
             }
         });
         slow.await.unwrap_or_default()

@@ -12,6 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+/// Items of a batch or a stream after which the thread is given back. Four RSA decryptions of 4096 bits take about 20 ms.
+const ITEMS_PER_TURN: usize = 4;
+
 pub(crate) struct Workers {
     /// Lets only a few calls of each caller into the queue of `threads`, so that callers take turns.
     callers: CallerLimit,
@@ -80,4 +83,36 @@ impl Worker {
         })
         .await
     }
+}
+
+/// Computes the answer of each item, a few at a time, so that other callers get their turns in between. The answers may rest on different
+/// readings. Returns the items and the limit of the last reading too.
+pub(super) async fn compute_in_turns<I, T>(
+    service: &Arc<Service>,
+    caller: &Caller,
+    (mut limit, read): (AgeLimit, ReadOptions),
+    wait: Duration,
+    mut items: Vec<I>,
+    answer: fn(&I, &Reading, &CallerAccess<'_>) -> Result<T, Error>,
+) -> (Result<Vec<Result<T, Error>>, Error>, Vec<I>, AgeLimit)
+where
+    I: Send + 'static,
+    T: Send + 'static,
+{
+    let mut answers = Vec::with_capacity(items.len());
+    while answers.len() < items.len() {
+        let worker = match Worker::reserve(service, caller, (limit, read), wait).await {
+            Ok(worker) => worker,
+            Err(why) => return (Err(why), items, limit),
+        };
+        let turn = worker.run(move |reading, access| {
+            let some = items.iter().skip(answers.len()).take(ITEMS_PER_TURN);
+            answers.extend(some.map(|item| answer(item, reading, access)));
+            (answers, items)
+        });
+        let reading;
+        ((answers, items), reading) = turn.await;
+        limit = reading.age_limit();
+    }
+    (Ok(answers), items, limit)
 }

@@ -269,3 +269,30 @@ fn a_batch_has_its_reading_before_it_takes_one_of_its_callers_places() {
         drop(ctx.close(Ok::<_, Error>(())).await);
     });
 }
+
+#[test]
+fn a_slow_call_of_another_caller_overtakes_a_slow_batch() {
+    simulate(async {
+        let node = TestNode::found().await;
+        let algorithm = v1::Algorithm::RsaDecryptOaep2048Sha256.into();
+        assert_eq!(node.try_create("absent", v1::CreateKeyRequest { algorithm, ..Default::default() }).await, "ok");
+        let ciphertext = node.encrypt("absent", b"text").await.ciphertext;
+        let batch = async || {
+            let req =
+                v1::BatchDecryptRequest { requests: vec![decrypt("absent", &ciphertext); 100], ..Default::default() };
+            node.crypto().batch_decrypt(node.app.asks(req)).await.unwrap()
+        };
+        let single = async {
+            runtime::sleep(Duration::ZERO).await;
+            let req = v1::GetPublicKeyRequest { name: key("absent"), ..Default::default() };
+            KeysClient::new(node.node.routes()).get_public_key(node.admin.asks(req)).await.unwrap()
+        };
+        // As many batches as the caller may have under way, to take every thread.
+        let batches = futures_util::future::select_all((0..8).map(|_| Box::pin(batch())));
+        tokio::select! {
+            biased;
+            _ = batches => panic!("a batch of 100 items has ended first"),
+            _ = single => {}
+        }
+    });
+}
