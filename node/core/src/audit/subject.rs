@@ -1,11 +1,13 @@
 //! Texts for the subjects of audit records other than keys. An audit record has only the tag of the text. Never change
 //! these texts: a search in old logs looks for their tags.
 
-use crate::decide::Role;
+use crate::decide::{Role, UpdateKeyRequest, UpdateTenantRequest};
+use crate::key::{DAY_MS, VERSIONS_MAX};
 use crate::name::{KeyHash, NodeId};
 use crate::policy::{KeyGrant, RoleKind, Use};
 use std::fmt::Display;
 
+const NUMBER_MAX: u64 = VERSIONS_MAX as u64;
 const VERBS: [&str; 2] = ["gave", "took"];
 /// Rights are told in pairs, so that a search has few texts to try.
 const PAIRS: [&[Use]; 5] = [
@@ -30,6 +32,42 @@ pub fn certificate(key: &KeyHash) -> String {
 /// One version of a key, or all of them.
 pub fn version(number: Option<u32>) -> String {
     number.map_or_else(|| "all versions".to_owned(), |number| format!("version {number}"))
+}
+
+/// What an update of a key sets, one text for each field.
+pub fn key_settings(update: &UpdateKeyRequest) -> Vec<String> {
+    let labels = update.labels.as_ref().map(|_| "set labels".to_owned());
+    let lowest = update.min_decrypt.map(|number| setting("min_decrypt_version", Some(number.into())));
+    let period = update.rotation_period_ms.map(|ms| days("rotation_period", ms));
+    let protection = update.protected.map(|on| format!("set deletion_protected {on}"));
+    [labels, lowest, period, protection].into_iter().flatten().collect()
+}
+
+/// As [`key_settings`], for a tenant.
+pub fn tenant_settings(update: &UpdateTenantRequest) -> Vec<String> {
+    let period = update.rotation_period_ms.map(|ms| days("rotation_period", ms));
+    let wait = update.destroy_wait_ms.map(|ms| days("destroy_scheduled_duration", ms));
+    let quota = update.keys_max.map(|most| setting("keys_max", Some(most.into())));
+    [period, wait, quota].into_iter().flatten().collect()
+}
+
+/// Every text of [`key_settings`] and [`tenant_settings`].
+pub fn settings() -> impl Iterator<Item = String> {
+    let plain = ["set labels", "set deletion_protected true", "set deletion_protected false"].map(str::to_owned);
+    let numbers = |field| (0..=NUMBER_MAX).map(Some).chain([None]).map(move |number| setting(field, number));
+    let fields = ["min_decrypt_version", "rotation_period_days", "destroy_scheduled_duration_days", "keys_max"];
+    plain.into_iter().chain(fields.into_iter().flat_map(numbers))
+}
+
+fn days(field: &str, ms: u64) -> String {
+    setting(&format!("{field}_days"), ms.is_multiple_of(DAY_MS).then_some(ms / DAY_MS))
+}
+
+/// A search must try each text, so only small whole numbers are named.
+fn setting(field: &str, number: Option<u64>) -> String {
+    number
+        .filter(|number| *number <= NUMBER_MAX)
+        .map_or_else(|| format!("set {field}"), |number| format!("set {field} {number}"))
 }
 
 pub fn keys_of(tenant: impl Display) -> String {

@@ -1,5 +1,6 @@
 //! Imports and exports keys.
 
+use super::items::Keys;
 use super::{KeyAt, ReadOptions, RequestContext, RequestStamp, Service};
 use crate::key_cache::{self, Exported};
 use claviger_core::audit::subject;
@@ -27,7 +28,7 @@ pub struct ExportRequest {
 
 impl Service {
     pub async fn import_key(&self, ctx: &RequestContext, req: ImportRequest) -> Result<KeyAt, Error> {
-        ctx.about(&req.name);
+        ctx.is_about(Keys::two(&req.name, &req.wrapping_key));
         if req.wrapping_key.tenant != req.name.tenant {
             return Err(
                 InvalidRequest::BadField("wrapping_key", "must belong to the same tenant as the imported key").into()

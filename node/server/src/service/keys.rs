@@ -2,6 +2,7 @@
 
 use super::change::RequestStamp;
 use super::{ReadOptions, RequestContext, Service};
+use claviger_core::audit::subject;
 use claviger_core::decide::{
     self, CreateKeyRequest, Decision, KeyOptions, NEEDS_RSA_KEY, TxnContext, TxnMetadata, UpdateKeyRequest,
 };
@@ -70,6 +71,7 @@ impl Service {
 
     pub async fn update_key(&self, ctx: &RequestContext, req: UpdateRequest) -> Result<KeyAt, Error> {
         ctx.about(&req.name);
+        ctx.changes(subject::key_settings(&req.change));
         self.check_periods(req.change.rotation_period_ms, None)?;
         self.change::<UpdateKey, _>(ctx, req.name, req.request, |txn_ctx, permit, stamp, drbg| {
             decide::update_key(txn_ctx, permit, req.change.clone(), stamp, drbg)

@@ -57,6 +57,7 @@ impl Service {
         (tenant, req, request): (Segment, UpdateTenantRequest, RequestStamp),
     ) -> Result<TenantAt, Error> {
         ctx.concerns(subject::keys_of(&tenant));
+        ctx.changes(subject::tenant_settings(&req));
         self.check_periods(req.rotation_period_ms, req.destroy_wait_ms.filter(|ms| *ms > 0))?;
         let changed = self.change(ctx, tenant.clone(), request, |txn_ctx, permit, stamp, drbg| {
             decide::update_tenant(txn_ctx, permit, req, stamp, drbg)

@@ -181,3 +181,34 @@ fn refuses_to_replace_or_delete_a_role_that_was_not_there_when_it_was_read() {
         assert_eq!(stale.code(), tonic::Code::Aborted, "{stale}");
     });
 }
+
+#[test]
+fn a_search_says_what_an_update_has_set() {
+    use super::algorithms::{call, days};
+    simulate(async {
+        let node = TestNode::found().await;
+        call!(node.admin, KeysClient.update_key(UpdateKeyRequest { name: key("a"), labels: Some(Default::default()) }))
+            .unwrap();
+        call!(
+            node.admin,
+            KeysClient.update_key(UpdateKeyRequest {
+                name: key("a"),
+                deletion_protected: Some(false),
+                rotation_period: days(90)
+            })
+        )
+        .unwrap();
+        call!(
+            node.admin,
+            KeysClient.import_key(ImportKeyRequest { name: key("a"), algorithm: 1, wrapping_key: key("b") })
+        )
+        .unwrap_err();
+        let told = [
+            "admin UpdateKey ok a set labels",
+            "admin UpdateKey ok a set rotation_period_days 90",
+            "admin UpdateKey ok a set deletion_protected false",
+            "admin ImportKey bad_request a tenants/acme/keys/b",
+        ];
+        assert_eq!(node.finds(about("a", &["UpdateKey", "ImportKey"])).await, told);
+    });
+}

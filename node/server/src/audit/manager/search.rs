@@ -133,7 +133,9 @@ impl AuditManager {
                     let nodes = nodes.iter().map(|member| subject::node(member.node));
                     let versions = (1..=VERSIONS_MAX as u32).map(Some).chain([None]).map(subject::version);
                     let versions = versions.take(if left.versions { usize::MAX } else { 0 });
+                    let settings = subject::settings().take(if left.settings { usize::MAX } else { 0 });
                     subject::roles()
+                        .chain(settings)
                         .chain(nodes)
                         .chain(versions)
                         .for_each(|text| left.try_name(&opened.keyring, text, &mut names));
@@ -177,6 +179,8 @@ struct Unnamed {
     rights: bool,
     /// True if some tags may stand for versions of keys.
     versions: bool,
+    /// True if some tags may stand for what an update has set.
+    settings: bool,
     /// Tenants whose rights to all keys were tried already.
     tenants: BTreeSet<String>,
 }
@@ -189,7 +193,16 @@ impl Unnamed {
         let rights = records.iter().any(|record| changes.contains(&record.operation));
         let versions =
             records.iter().filter_map(|record| record.operation).any(|call| call.word().ends_with("KeyVersion"));
-        Unnamed { versions, keys: tags.iter().map(|tag| tag.key).collect(), tags, rights, tenants: BTreeSet::new() }
+        let updates = [Some(Operation::UpdateKey), Some(Operation::UpdateTenant)];
+        let settings = records.iter().any(|record| updates.contains(&record.operation) && record.destination.is_some());
+        Unnamed {
+            versions,
+            settings,
+            keys: tags.iter().map(|tag| tag.key).collect(),
+            tags,
+            rights,
+            tenants: BTreeSet::new(),
+        }
     }
 
     fn try_all(&mut self, keyring: &Keyring, named: &Named, names: &mut TagNames) {
