@@ -82,7 +82,7 @@ pub struct Export {
 pub async fn import(ask: Import, settings: &Settings) -> Result<Report, Failure> {
     let (client, wrapping_key) = (settings.client()?, settings.key_name(&ask.wrapping_key)?.to_string());
     let version_id = hex::decode(ask.version_id.unwrap_or_default())
-        .map_err(|_| Failure::new("--version-id must be 56 hexadecimal digits"))?;
+        .map_err(|_| Failure::new("--version-id must be the hexadecimal digits that `claviger key export` printed"))?;
     let wrapped_key = match ask.wrapped {
         true => files::read(&ask.file, VALUE_BYTES_MAX)?.to_vec(),
         false => wrap(&client, &wrapping_key, &read_key(&ask.file, ask.algorithm, ask.format)?).await?,

@@ -5,6 +5,7 @@ use super::keys::{add_version, new_key, next_number, present, written};
 use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key};
 use crate::algorithm::{Algorithm, Purpose};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::crypto::sha256;
 use crate::drbg::Drbg;
 use crate::error::{Error, InvalidRequest};
 use crate::key::{KeyRecord, KeyVersion, Labels};
@@ -19,14 +20,26 @@ pub struct VersionId {
     pub key: KeyId,
     pub number: u32,
     pub material: MaterialId,
+    /// Ties the id to the exported secret. Exports of 0.2.0 have none.
+    pub check: Option<[u8; 8]>,
+}
+
+impl VersionId {
+    /// With the check value for this secret, as it is stored.
+    pub fn checked(self, algorithm: Algorithm, secret: &SecretBytes) -> VersionId {
+        let id = VersionId { check: None, ..self }.to_bytes();
+        let digest = sha256(&[b"claviger/v1/version-check\0", &id, &algorithm.to_bytes(), secret.expose()]);
+        VersionId { check: digest.0.first_chunk().copied(), ..self }
+    }
 }
 
 impl Canonical for VersionId {
     fn write(&self, w: &mut Writer) {
-        w.raw(&self.key.0).u32(self.number).raw(&self.material.0);
+        w.raw(&self.key.0).u32(self.number).raw(&self.material.0).raw(self.check.as_ref().map_or(&[], |check| check));
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let id = VersionId { key: KeyId::read(r)?, number: r.u32()?, material: MaterialId::read(r)? };
+        let id =
+            VersionId { key: KeyId::read(r)?, number: r.u32()?, material: MaterialId::read(r)?, check: r.array().ok() };
         if id.number > 0 { Ok(id) } else { Err(Malformed::Unknown) }
     }
 }
@@ -49,6 +62,10 @@ pub fn import_key(
 ) -> Result<Decision<KeyRecord>, Error> {
     if req.algorithm.check(Purpose::Unwrap).is_ok() {
         return Err(InvalidRequest::BadField("algorithm", "is that of wrapping keys, which cannot be imported").into());
+    }
+    if req.version_id.is_some_and(|id| id.check.is_some() && id.checked(req.algorithm, secret) != id) {
+        let why = "belongs to another export: give the version id and the algorithm that were printed for this file";
+        return Err(InvalidRequest::BadField("version_id", why).into());
     }
     let mut draft = Draft::by(txn_ctx, &permit);
     let mut key = match read_key(txn_ctx, permit.key())? {

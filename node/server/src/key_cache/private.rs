@@ -167,9 +167,13 @@ pub fn export(
 ) -> Result<Exported, Error> {
     access.allow_slow_work()?;
     let key = access.any_key(permit.key())?;
-    let id = VersionId { key: key.record.id, number, material: key.record.decrypting(number)?.material };
+    let id = VersionId { key: key.record.id, number, material: key.record.decrypting(number)?.material, check: None };
     let (algorithm, material) = (key.record.algorithm, key.use_material(access, number)?);
     let encoded = key_encoding::encode(algorithm, material.secret()).filter(|_| material.context().exportable);
     let encoded = encoded.ok_or(InternalError("the material of this key cannot be exported"))?;
-    Ok(Exported { wrapped: to.wrap(&encoded, entropy::fresh(access.entropy))?, algorithm, id })
+    Ok(Exported {
+        wrapped: to.wrap(&encoded, entropy::fresh(access.entropy))?,
+        algorithm,
+        id: id.checked(algorithm, material.secret()),
+    })
 }

@@ -61,7 +61,8 @@ pub(in crate::api) fn restore_key_version_done(key: KeyAt) -> v1::RestoreKeyVers
 
 pub(in crate::api) fn import_key(mut req: v1::ImportKeyRequest) -> Parsed<ImportRequest> {
     let version_id = (!req.version_id.is_empty()).then(|| VersionId::from_bytes(&req.version_id)).transpose();
-    let version_id = version_id.map_err(|_| bad_field("version_id", "must be the 28 bytes that the export gave"))?;
+    let version_id = version_id
+        .map_err(|_| bad_field("version_id", "must be the 36 bytes that the export gave, or the 28 of 0.2.0"))?;
     Ok(ImportRequest {
         name: key_name(&req.name)?,
         key: ImportKeyRequest { algorithm: algorithm(req.algorithm)?, labels: labels(req.labels.clone())?, version_id },

@@ -263,7 +263,15 @@ fn refuses_imports_and_exports_that_could_leak_or_overwrite_a_key() {
         let cut = |bytes| v1::ExportKeyVersionResponse { wrapped_key: good.wrapped_key.slice(..bytes), ..good.clone() };
         let taken_for =
             |algorithm: Algorithm| v1::ExportKeyVersionResponse { algorithm: algorithm as i32, ..good.clone() };
+        node.rotate("free").await;
+        let second = node.export("free", 2, &wrapper).await.unwrap();
+        let mut elsewhere = second.version_id.to_vec();
+        elsewhere[0] ^= 1;
+        let mixed_up = v1::ExportKeyVersionResponse { version_id: elsewhere.clone().into(), ..same.clone() };
+        let unchecked = v1::ExportKeyVersionResponse { version_id: elsewhere[..28].to_vec().into(), ..second };
         for (name, wrapper, what, told) in [
+            ("moved", "wrapper", &mixed_up, "version_id"),
+            ("moved", "wrapper", &unchecked, "ok"),
             ("new", "other", &good, "wrapped_key"),
             ("new", "short", &good, "wrapping_key"),
             ("new", "absent", &good, "wrapping_key"),
