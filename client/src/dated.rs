@@ -36,7 +36,7 @@ macro_rules! undated {
 dated!(CreateKeyResponse, GetKeyResponse, ListKeysResponse, UpdateKeyResponse, EnableKeyResponse, DisableKeyResponse);
 dated!(RotateKeyResponse, EncryptResponse, DecryptResponse, InitializeResponse, SealAllResponse);
 dated!(ReEncryptResponse, BatchEncryptResponse, BatchDecryptResponse, BatchReEncryptResponse);
-dated!(GenerateDataKeyResponse, GenerateMessageKeyResponse, OpenMessageKeyResponse);
+dated!(GenerateDataKeyResponse, GenerateFileKeyResponse, GenerateMessageKeyResponse, OpenMessageKeyResponse);
 dated!(CreateObjectResponse, RegisterObjectResponse, UpdateObjectResponse, ActivateObjectResponse);
 dated!(RevokeObjectResponse, DestroyObjectResponse, GetObjectResponse, ListObjectsResponse);
 dated!(ExportObjectResponse, EncryptRawResponse, DecryptRawResponse, MacRawResponse);

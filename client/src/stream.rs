@@ -82,15 +82,36 @@ impl Client {
         from: impl AsyncRead + Unpin,
         to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
-        let read = self.fresh_enough(None);
-        let ask = v1::GenerateMessageKeyRequest { name: name.into(), context: pairs(context), read };
-        let send = |channel, ask| async move { known(CryptoClient::new(channel).generate_message_key(ask).await) };
-        let Some(made) = self.call(Repeat::Always, ask, send).await.map_err(StreamError::NotBegun)? else {
+        let Some(made) = self.new_message_key(name, context).await.map_err(StreamError::NotBegun)? else {
             return self.encrypt_at_node(name, context, from, to).await;
         };
         let cipher = ChunkCipher::new(&made.header, &made.message_key, &made.associated_data);
         let cipher = cipher.ok_or_else(|| StreamError::NotBegun(unknown()))?;
         cipher.seal(&made.header, made.version, from, to).await
+    }
+
+    /// Nodes of 0.2.0 have only `GenerateMessageKey`. None from those of 0.1.0.
+    async fn new_message_key(
+        &self,
+        name: &str,
+        context: &[(String, String)],
+    ) -> Result<Option<v1::GenerateMessageKeyResponse>, Error> {
+        let ask =
+            v1::GenerateFileKeyRequest { name: name.into(), context: pairs(context), read: self.fresh_enough(None) };
+        let send = |channel, ask| async move { known(CryptoClient::new(channel).generate_file_key(ask).await) };
+        if let Some(made) = self.call(Repeat::Always, ask.clone(), send).await? {
+            let v1::GenerateFileKeyResponse { header, message_key, associated_data, version, revision } = made;
+            return Ok(Some(v1::GenerateMessageKeyResponse {
+                header,
+                message_key,
+                associated_data,
+                version,
+                revision,
+            }));
+        }
+        let ask = v1::GenerateMessageKeyRequest { name: ask.name, context: ask.context, read: ask.read };
+        let send = |channel, ask| async move { known(CryptoClient::new(channel).generate_message_key(ask).await) };
+        self.call(Repeat::Always, ask, send).await
     }
 
     async fn encrypt_at_node(

@@ -13,7 +13,7 @@ mod stream;
 
 pub use context::{BadContext, CONTEXT_BYTES_MAX, CONTEXT_PAIRS_MAX, Context};
 pub use stream::{
-    CHUNK_BYTES, Cutter, NONCE_PREFIX_BYTES, NotSealed, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader,
+    Binding, CHUNK_BYTES, Cutter, NONCE_PREFIX_BYTES, NotSealed, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader,
     StreamMessageKey, StreamOpener, StreamSealer,
 };
 
@@ -22,7 +22,7 @@ use crate::crypto::{AeadKey, NONCE_BYTES, TAG_BYTES, equal, sha256};
 use crate::drbg::Fresh;
 use crate::kdf::{self, Ctx, label};
 use crate::material::Material;
-use crate::name::{KeyId, MaterialId};
+use crate::name::{Digest, KeyId, MaterialId};
 use crate::record::TenantTag;
 use crate::secret::{Secret32, SecretBytes};
 use std::fmt;
@@ -155,26 +155,28 @@ struct Sealing {
 }
 
 impl Sealing {
-    fn fresh(material: &Material, salt: Fresh<32>, suite: Suite) -> Self {
-        Sealing::derive(material, &salt.spend(), suite)
-    }
-
     /// Derives the key for a header. Fails if the header is of another material, or commits to another key. Compares in constant
     /// time.
-    fn of(material: &Material, header: &CiphertextHeader, suite: Suite) -> Result<Self, Undecryptable> {
+    fn of(
+        material: &Material,
+        header: &CiphertextHeader,
+        suite: Suite,
+        bound_to: Option<&Digest>,
+    ) -> Result<Self, Undecryptable> {
         let context = material.context();
         let ours = (format_of(material), context.key, context.version, context.material);
         if (header.format, header.key, header.version, header.material) != ours {
             return Err(Undecryptable);
         }
-        let sealing = Sealing::derive(material, &header.salt, suite);
+        let sealing = Sealing::derive(material, &header.salt, suite, bound_to);
         if equal(&header.commitment, &sealing.commitment) { Ok(sealing) } else { Err(Undecryptable) }
     }
 
-    fn derive(material: &Material, salt: &[u8; 32], suite: Suite) -> Self {
+    /// `bound_to`: SHA-256 of the context, if the key depends on it.
+    fn derive(material: &Material, salt: &[u8; 32], suite: Suite, bound_to: Option<&Digest>) -> Self {
         let context = material.context();
         let prefix = prefix(suite.magic(format_of(material)), context.key, context.version, context.material, salt);
-        let (key, commitment) = message_key(material, &prefix);
+        let (key, commitment) = message_key(material, &prefix, bound_to);
         Sealing { key: AeadKey::new(&key), commitment, prefix, tenant: bound_tenant(material) }
     }
 }
@@ -187,14 +189,19 @@ fn bound_tenant(material: &Material) -> Option<TenantTag> {
     (format_of(material) == 1).then_some(material.context().tenant)
 }
 
-/// okm64 = KDF(material, "claviger/v1/message", ctx(bytes 0..68, tenant16), 64): key, commitment.
-fn message_key(material: &Material, prefix: &[u8; PREFIX_BYTES]) -> (Secret32, [u8; 32]) {
+/// okm64 = KDF(material, "claviger/v1/message", ctx(bytes 0..68, tenant16), 64): key, commitment. A key that is bound to a
+/// context has another label, and that digest as its last field.
+fn message_key(material: &Material, prefix: &[u8; PREFIX_BYTES], bound_to: Option<&Digest>) -> (Secret32, [u8; 32]) {
     let mut ctx = Ctx::new().fixed(prefix);
     if let Some(tenant) = bound_tenant(material) {
         ctx = ctx.fixed(&tenant.0);
     }
+    let (label, ctx) = match bound_to {
+        Some(context) => (label::BOUND_MESSAGE, ctx.fixed(&context.0)),
+        None => (label::MESSAGE, ctx),
+    };
     let mut okm = Zeroizing::new([0; 64]);
-    kdf::derive_into(&material.key(), label::MESSAGE, ctx.as_slice(), okm.as_mut());
+    kdf::derive_into(&material.key(), label, ctx.as_slice(), okm.as_mut());
     let (key, commitment) = okm.split_at(32);
     let key = Secret32::copy_from(key).expect("half of 64 bytes");
     (key, commitment.try_into().expect("half of 64 bytes"))
@@ -203,12 +210,12 @@ fn message_key(material: &Material, prefix: &[u8; PREFIX_BYTES]) -> (Secret32, [
 impl MessageKey {
     /// Derives a key to encrypt with.
     pub fn fresh(material: &Material, salt: Fresh<32>) -> Self {
-        MessageKey(Sealing::fresh(material, salt, Suite::Message))
+        MessageKey(Sealing::derive(material, &salt.spend(), Suite::Message, None))
     }
 
     /// Derives the key for a ciphertext with this header. Fails if the header is of another material, or commits to another key.
     pub fn of(material: &Material, header: &CiphertextHeader) -> Result<Self, Undecryptable> {
-        Sealing::of(material, header, Suite::Message).map(MessageKey)
+        Sealing::of(material, header, Suite::Message, None).map(MessageKey)
     }
 
     /// Encrypts one message of at most [`PLAINTEXT_BYTES_MAX`] bytes, under its own fresh nonce.

@@ -23,6 +23,10 @@ impl FeatureLevel {
     pub const SECURITY_KEYS: FeatureLevel = FeatureLevel(6);
     /// Signing keys with a version above the primary one.
     pub const NEXT_VERSIONS: FeatureLevel = FeatureLevel(7);
+    /// Streams whose key depends on their context.
+    pub const BOUND_STREAMS: FeatureLevel = FeatureLevel(7);
+    /// Destroyed objects that can be restored, and quotas of objects.
+    pub const RESTORABLE_OBJECTS: FeatureLevel = FeatureLevel(7);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(7);
 

@@ -41,6 +41,8 @@ pub mod label {
     pub const MATERIAL: Label = Label("claviger/v1/material");
     /// Derives a message's key and commitment from key material.
     pub const MESSAGE: Label = Label("claviger/v1/message");
+    /// The same for a stream whose key depends on the context.
+    pub const BOUND_MESSAGE: Label = Label("claviger/v1/bound-message");
     /// Starts the associated data of a message.
     pub const AAD: Label = Label("claviger/v1/aad");
     /// Starts the input of a share's digest d_i.
@@ -64,7 +66,7 @@ pub mod label {
     /// Expands an element of the state hash.
     pub const LTHASH: Label = Label("claviger/v1/lthash");
 
-    pub const ALL: [Label; 21] = [
+    pub const ALL: [Label; 22] = [
         LOCKER,
         SLOT_LOCK,
         SLOT_ROOT,
@@ -75,6 +77,7 @@ pub mod label {
         BUCKET,
         MATERIAL,
         MESSAGE,
+        BOUND_MESSAGE,
         AAD,
         SHARE,
         SHARE_PROOF_KEY,

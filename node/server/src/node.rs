@@ -204,6 +204,7 @@ impl Node {
             metrics: Metrics::new(env.clock.now()),
             workers: Workers::new(),
             level_wanted: Arc::default(),
+            has_older_members: AtomicBool::new(false),
             saving: Arc::default(),
             streams: CallerLimit::for_streams(),
             long_calls: CallerLimit::for_long_calls(),

@@ -315,6 +315,9 @@ impl crypto_server::Crypto for Fake {
     ) -> Reply<v1::GenerateMessageKeyResponse> {
         Err(Status::unimplemented("as an older release"))
     }
+    async fn generate_file_key(&self, _: Request<v1::GenerateFileKeyRequest>) -> Reply<v1::GenerateFileKeyResponse> {
+        Err(Status::unimplemented("as an older release"))
+    }
     async fn open_message_key(&self, _: Request<v1::OpenMessageKeyRequest>) -> Reply<v1::OpenMessageKeyResponse> {
         Err(Status::unimplemented("as an older release"))
     }

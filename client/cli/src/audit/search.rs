@@ -142,6 +142,7 @@ fn calls(word: &str) -> Result<Vec<Operation>, Failure> {
                 Operation::ReEncrypt,
                 Operation::GenerateDataKey,
                 Operation::GenerateMessageKey,
+                Operation::GenerateFileKey,
             ]);
         }
         "decrypt" => {
@@ -217,7 +218,10 @@ mod tests {
         let all =
             |word: &str| calls(word).map(|calls| calls.iter().map(|call| call.word()).collect::<Vec<_>>().join(" "));
         assert_eq!(all("decrypt").unwrap(), "Decrypt DecryptStream ReEncrypt OpenMessageKey");
-        assert_eq!(all("encrypt").unwrap(), "Encrypt EncryptStream ReEncrypt GenerateDataKey GenerateMessageKey");
+        assert_eq!(
+            all("encrypt").unwrap(),
+            "Encrypt EncryptStream ReEncrypt GenerateDataKey GenerateMessageKey GenerateFileKey"
+        );
         assert_eq!(all("rotate-key").unwrap(), "RotateKey");
         assert_eq!(all("RotateKey").unwrap(), "RotateKey");
         assert!(all("rotate").unwrap_err().next.unwrap().contains("RotateKey"));

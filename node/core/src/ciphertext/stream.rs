@@ -32,6 +32,22 @@ pub const STREAM_HEADER_BYTES: usize = HEADER_BYTES;
 /// Random bytes at the start of every nonce of a stream.
 pub const NONCE_PREFIX_BYTES: usize = 7;
 
+/// What a stream's key is derived from, besides its material and salt. The byte after the nonce's prefix says so, and not the format:
+/// `claviger` 0.2.0 takes only files of the formats that it knows for streams.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Binding {
+    /// Nothing. A caller with the key reads the stream without its context, which only the tags depend on.
+    None = 0,
+    /// The context. Nodes read this from feature level 7 on.
+    Context = 1,
+}
+
+impl Binding {
+    fn digest_of(self, context: &Context) -> Option<Digest> {
+        (self == Binding::Context).then(|| sha256(&[context.encoded()]))
+    }
+}
+
 /// Why a chunk was not sealed: the caller broke a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotSealed {
@@ -61,21 +77,23 @@ impl std::error::Error for NotSealed {}
 pub struct StreamHeader {
     header: CiphertextHeader,
     head: [u8; HEADER_BYTES],
+    binding: Binding,
 }
 
 impl StreamHeader {
-    /// Accepts exactly 112 bytes of suite 2. The unused end of the nonce must be zero.
+    /// Accepts exactly 112 bytes of suite 2. The nonce ends with the binding and four zeros.
     pub fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         let head = *bytes.first_chunk::<HEADER_BYTES>().ok_or(Malformed::Short)?;
         if bytes.len() > HEADER_BYTES {
             return Err(Malformed::Trailing);
         }
         let header = CiphertextHeader::read(&head, Suite::Stream)?;
-        let unused = &header.nonce[NONCE_PREFIX_BYTES..];
-        if unused.iter().any(|byte| *byte != 0) {
-            return Err(Malformed::Unknown);
-        }
-        Ok(StreamHeader { header, head })
+        let binding = match header.nonce[NONCE_PREFIX_BYTES..] {
+            [0, 0, 0, 0, 0] => Binding::None,
+            [1, 0, 0, 0, 0] => Binding::Context,
+            _ => return Err(Malformed::Unknown),
+        };
+        Ok(StreamHeader { header, head, binding })
     }
 
     pub fn header(&self) -> &CiphertextHeader {
@@ -93,6 +111,8 @@ struct Course {
     header: StreamHeader,
     /// The AAD of every chunk: SHA-256 of a message's AAD.
     aad: Digest,
+    /// SHA-256 of the context, if the key depends on it.
+    bound_to: Option<Digest>,
     /// Number of the next chunk.
     number: u32,
 }
@@ -106,12 +126,12 @@ enum ChunkPosition {
 impl Course {
     fn begin(header: StreamHeader, material: &Material, context: &Context) -> Self {
         let aad = sha256(&aad_parts(&header.head, &bound_tenant(material), context));
-        Course { header, aad, number: 0 }
+        Course { header, aad, bound_to: header.binding.digest_of(context), number: 0 }
     }
 
     /// The stream's key. Fails if `material` is not the stream's own.
     fn key(&self, material: &Material) -> Result<Sealing, Undecryptable> {
-        Sealing::of(material, self.header.header(), Suite::Stream)
+        Sealing::of(material, self.header.header(), Suite::Stream, self.bound_to.as_ref())
     }
 
     /// Prefix 7, u32 i, u8 last.
@@ -144,8 +164,16 @@ pub struct StreamSealer(Course);
 
 impl StreamSealer {
     /// Begins a stream under its own salt and nonce prefix.
-    pub fn begin(material: &Material, context: &Context, salt: Fresh<32>, prefix: Fresh<NONCE_PREFIX_BYTES>) -> Self {
-        let (sealing, mut nonce) = (Sealing::fresh(material, salt, Suite::Stream), [0; NONCE_BYTES]);
+    pub fn begin(
+        material: &Material,
+        context: &Context,
+        binding: Binding,
+        salt: Fresh<32>,
+        prefix: Fresh<NONCE_PREFIX_BYTES>,
+    ) -> Self {
+        let sealing = Sealing::derive(material, &salt.spend(), Suite::Stream, binding.digest_of(context).as_ref());
+        let mut nonce = [0; NONCE_BYTES];
+        nonce[NONCE_PREFIX_BYTES] = binding as u8;
         nonce[..NONCE_PREFIX_BYTES].copy_from_slice(&prefix.spend());
         let mut head = [0; HEADER_BYTES];
         head[..PREFIX_BYTES].copy_from_slice(&sealing.prefix);
@@ -190,7 +218,7 @@ impl StreamSealer {
 pub struct StreamOpener(Course);
 
 impl StreamOpener {
-    /// Fails if the header is of another material.
+    /// Fails if the header is of another material, or is bound to another context.
     pub fn begin(material: &Material, context: &Context, header: StreamHeader) -> Result<Self, Undecryptable> {
         let course = Course::begin(header, material, context);
         course.key(material)?;
@@ -249,7 +277,11 @@ impl StreamMessageKey {
 
     fn of(course: &Course, material: &Material) -> Self {
         let prefix = course.header.head.first_chunk().expect("a header is longer than its prefix");
-        StreamMessageKey { header: course.header, key: message_key(material, prefix).0, aad: course.aad }
+        StreamMessageKey {
+            header: course.header,
+            key: message_key(material, prefix, course.bound_to.as_ref()).0,
+            aad: course.aad,
+        }
     }
 }
 

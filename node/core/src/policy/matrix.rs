@@ -138,6 +138,7 @@ pub const MATRIX: &[Rule] = &[
     rule(GenerateDataKey, When::Open, Who::Users(Use::Encrypt)),
     rule(GenerateRandomBytes, When::Open, Who::KeyUsers),
     rule(GenerateMessageKey, When::Open, Who::Users(Use::Encrypt)),
+    rule(GenerateFileKey, When::Open, Who::Users(Use::Encrypt)),
     rule(OpenMessageKey, When::Open, Who::Users(Use::Decrypt)),
     rule(Sign, When::Open, Who::Users(Use::Sign)),
     rule(SignVersion, When::Open, Who::Users(Use::Sign)),

@@ -192,6 +192,7 @@ operations! {
     100 Crypto SignVersion            KeyName;
     101 Keys   PrepareKeyVersion      KeyName;
     102 Keys   GetPublicKeySet        KeyName;
+    103 Crypto GenerateFileKey        KeyName;
 }
 
 impl Operation {

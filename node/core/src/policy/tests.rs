@@ -55,7 +55,7 @@ macro_rules! allowed {
 
 fn leave(rights: &Rights, seal: SealView) -> String {
     allowed!(rights, seal;
-        CreateKey GetKey UpdateKey EnableKey DisableKey RotateKey PrepareKeyVersion Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey OpenMessageKey
+        CreateKey GetKey UpdateKey EnableKey DisableKey RotateKey PrepareKeyVersion Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey GenerateFileKey OpenMessageKey
         Sign SignVersion Verify Decapsulate GetPublicKey GetPublicKeySet EnableKeyVersion DisableKeyVersion DestroyKeyVersion RestoreKeyVersion ImportKey ExportKeyVersion;
         ListKeys GetTenant UpdateTenant;
         GetSealStatus GetClusterStatus Initialize AbandonInitialize BeginUnseal GetCeremony OfferShare SealNode SealAll
@@ -156,7 +156,7 @@ fn key_users_use_their_keys_and_know_of_no_others() {
     let rights = cluster.rights(&caller(USER));
     assert_eq!(
         leave(&rights, SealView::Open),
-        "GetKey Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey OpenMessageKey Decapsulate GetPublicKey GetPublicKeySet ListKeys GetSealStatus GetClusterStatus GetResharing ConsentToResharing GetRecovery \
+        "GetKey Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey GenerateFileKey OpenMessageKey Decapsulate GetPublicKey GetPublicKeySet ListKeys GetSealStatus GetClusterStatus GetResharing ConsentToResharing GetRecovery \
          ConsentToRecovery BatchEncrypt \
          BatchDecrypt BatchReEncrypt Pipeline GenerateRandomBytes"
     );

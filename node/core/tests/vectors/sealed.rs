@@ -398,7 +398,13 @@ fn streams_seal_alike() {
     for v in list(&vectors("streams")) {
         let pairs: Vec<(String, String)> = serde_json::from_value(v["context"].clone()).unwrap();
         let (context, plaintext) = (Context::new(&pairs).unwrap(), counting(number(&v["plaintext_bytes"])));
-        let sealer = StreamSealer::begin(&material, &context, fresh(&v["salt"]), fresh(&v["nonce_prefix"]));
+        let sealer = StreamSealer::begin(
+            &material,
+            &context,
+            claviger_core::ciphertext::Binding::None,
+            fresh(&v["salt"]),
+            fresh(&v["nonce_prefix"]),
+        );
         let stream = seal_stream(&material, &plaintext, sealer);
         assert_eq!(stream.len(), number::<usize>(&v["stream_bytes"]));
         assert_eq!(stream[..STREAM_HEADER_BYTES], array::<STREAM_HEADER_BYTES>(&v["head"]));

@@ -156,6 +156,15 @@ impl Crypto for GrpcApi {
         self.close(ctx, answer).await
     }
 
+    async fn generate_file_key(
+        &self,
+        request: Request<v1::GenerateFileKeyRequest>,
+    ) -> Reply<v1::GenerateFileKeyResponse> {
+        let (ctx, req) = self.admit(request, Operation::GenerateFileKey);
+        let answer = async { self.service.file_key(ctx.known()?, convert::generate_file_key(req)?).await }.await;
+        self.close(ctx, answer.map(convert::generate_file_key_done)).await
+    }
+
     async fn open_message_key(&self, request: Request<v1::OpenMessageKeyRequest>) -> Reply<v1::OpenMessageKeyResponse> {
         let (ctx, req) = self.admit(request, Operation::OpenMessageKey);
         let answer = async {

@@ -4,13 +4,16 @@
 use super::{Key, KeyAccess};
 use claviger_core::algorithm::Purpose;
 use claviger_core::ciphertext::{
-    CHUNK_BYTES, CiphertextHeader, Context, NotSealed, SEALED_CHUNK_BYTES, StreamHeader, StreamMessageKey,
+    Binding, CHUNK_BYTES, CiphertextHeader, Context, NotSealed, SEALED_CHUNK_BYTES, StreamHeader, StreamMessageKey,
     StreamOpener, StreamSealer, Suite, Undecryptable,
 };
 use claviger_core::error::{Error, InternalError, InvalidRequest};
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::material::Material;
 use claviger_core::name::KeyName;
-use claviger_core::policy::action::{DecryptStream, EncryptStream, GenerateMessageKey, OpenMessageKey};
+use claviger_core::policy::action::{
+    DecryptStream, EncryptStream, GenerateFileKey, GenerateMessageKey, OpenMessageKey,
+};
 use claviger_core::policy::{Action, Operation, Permit};
 use claviger_core::secret::SecretBytes;
 use claviger_env::entropy;
@@ -83,7 +86,17 @@ pub fn generate_message_key(
     permit: Permit<GenerateMessageKey>,
     context: &Context,
 ) -> Result<StreamMessageKey, Error> {
-    let (sealer, material) = sealer(key_access, permit.key(), context)?;
+    let (sealer, material) = sealer(key_access, permit.key(), context, Binding::None)?;
+    Ok(StreamMessageKey::of_new(sealer, &material))
+}
+
+/// As [`generate_message_key`], but bound to the context, once all members can open such a stream.
+pub fn generate_file_key(
+    key_access: &KeyAccess<'_>,
+    permit: Permit<GenerateFileKey>,
+    context: &Context,
+) -> Result<StreamMessageKey, Error> {
+    let (sealer, material) = sealer(key_access, permit.key(), context, key_access.best_binding())?;
     Ok(StreamMessageKey::of_new(sealer, &material))
 }
 
@@ -111,18 +124,19 @@ pub fn begin_sealing(
     permit: Permit<EncryptStream>,
     context: &Context,
 ) -> Result<StreamSealer, Error> {
-    sealer(key_access, permit.key(), context).map(|(sealer, _)| sealer)
+    sealer(key_access, permit.key(), context, key_access.best_binding()).map(|(sealer, _)| sealer)
 }
 
 fn sealer(
     key_access: &KeyAccess<'_>,
     name: &KeyName,
     context: &Context,
+    binding: Binding,
 ) -> Result<(StreamSealer, Arc<Material>), Error> {
     let key = key_access.key(name, Purpose::Envelope)?;
     let material = key.use_material(key_access, key.record.encrypting()?.number)?;
     let (salt, prefix) = (entropy::fresh(key_access.entropy), entropy::fresh(key_access.entropy));
-    Ok((StreamSealer::begin(&material, context, salt, prefix), material))
+    Ok((StreamSealer::begin(&material, context, binding, salt, prefix), material))
 }
 
 /// Begins to decrypt a stream that some version of the key encrypted.
@@ -191,6 +205,10 @@ pub fn work<C: ChunkCourse>(
 }
 
 impl KeyAccess<'_> {
+    fn best_binding(&self) -> Binding {
+        if self.view.feature_level() >= FeatureLevel::BOUND_STREAMS { Binding::Context } else { Binding::None }
+    }
+
     fn stream_material(&self, name: &KeyName, header: &CiphertextHeader) -> Result<Arc<Material>, Error> {
         let key: Arc<Key> = self.key(name, Purpose::Envelope)?;
         let known = key.record.version(header.version);

@@ -8,7 +8,8 @@ mod chunks;
 mod private;
 
 pub use chunks::{
-    ChunkCourse, StreamKey, begin_opening, begin_sealing, generate_message_key, open_message_key, stream_key, work,
+    ChunkCourse, StreamKey, begin_opening, begin_sealing, generate_file_key, generate_message_key, open_message_key,
+    stream_key, work,
 };
 
 pub use cached::KeyCache;

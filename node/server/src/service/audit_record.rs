@@ -41,6 +41,10 @@ impl Service {
         let older = match operation {
             Operation::GenerateDataKey | Operation::GenerateRandomBytes => Operation::Encrypt,
             Operation::GenerateMessageKey => Operation::EncryptStream,
+            Operation::GenerateFileKey if self.ledger.view().feature_level() >= FeatureLevel(2) => {
+                Operation::GenerateMessageKey
+            }
+            Operation::GenerateFileKey => Operation::EncryptStream,
             Operation::OpenMessageKey => Operation::DecryptStream,
             Operation::Sign | Operation::SignVersion => Operation::Encrypt,
             Operation::Verify | Operation::Decapsulate => Operation::Decrypt,

@@ -7,12 +7,14 @@ use super::{ReadOptions, RequestContext, Service};
 use crate::key_cache::{self, Encrypted};
 use claviger_core::ciphertext::{Context, StreamMessageKey};
 use claviger_core::error::Error;
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::KeyName;
 use claviger_core::policy::Operation;
 use claviger_core::policy::action::{
-    Encrypt, GenerateDataKey, GenerateMessageKey, GenerateRandomBytes, OpenMessageKey,
+    Encrypt, GenerateDataKey, GenerateFileKey, GenerateMessageKey, GenerateRandomBytes, OpenMessageKey,
 };
 use claviger_core::secret::SecretBytes;
+use std::sync::atomic::Ordering;
 
 /// Longest data key, and most random bytes in one answer.
 pub const RANDOM_BYTES_MAX: usize = 1_024;
@@ -111,6 +113,27 @@ impl Service {
     ) -> Result<(StreamMessageKey, u64), Error> {
         ctx.is_about(req.keys());
         self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
+    }
+
+    /// For a new stream whose key depends on its context. Also returns the revision that the answer rests on.
+    pub async fn file_key(
+        &self,
+        ctx: &RequestContext,
+        req: MessageKeyRequest,
+    ) -> Result<(StreamMessageKey, u64), Error> {
+        ctx.is_about(req.keys());
+        self.answered(ctx.operation())?;
+        // A new cluster reaches the level in a moment. During an upgrade only one call waits for it.
+        if !self.has_older_members.load(Ordering::Relaxed)
+            && self.await_level(FeatureLevel::BOUND_STREAMS).await.is_err()
+        {
+            self.has_older_members.store(true, Ordering::Relaxed);
+        }
+        self.use_keys(ctx, req.read, move |access| {
+            let permit = access.permit::<GenerateFileKey>(req.name.clone())?;
+            key_cache::generate_file_key(access.key_access()?, permit, &req.context)
+        })
+        .await
     }
 
     /// At most [`RANDOM_BYTES_MAX`] bytes.

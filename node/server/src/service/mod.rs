@@ -112,6 +112,8 @@ pub struct Service {
     pub(crate) workers: Workers,
     /// Notified by a call that needs a higher feature level.
     pub(crate) level_wanted: Arc<tokio::sync::Notify>,
+    /// True once a call for a file's key has waited for a higher feature level in vain.
+    pub(crate) has_older_members: AtomicBool,
     /// Open chunk streams.
     pub(crate) streams: CallerLimit,
     /// Lists and batches that are under way.

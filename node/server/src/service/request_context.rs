@@ -237,7 +237,9 @@ impl RequestContext {
         self.service.answered(self.operation)?;
         let patience = Patience { whole: self.time_left(), ..self.service.patience() };
         let limit = self.service.freshness(read, patience).await?;
-        if self.operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE {
+        // `GenerateFileKey` also has an answer for lower levels.
+        if self.operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE && self.operation != Operation::GenerateFileKey
+        {
             Box::pin(self.service.await_level(self.operation.feature_level())).await?;
         }
         Ok(limit)

@@ -21,11 +21,12 @@ const DECRYPTS: [Operation; 7] = [
     Operation::ExportObject,
 ];
 /// Other uses of a key. Looking a key up is none: a thief does that first.
-const USES: [Operation; 5] = [
+const USES: [Operation; 6] = [
     Operation::Encrypt,
     Operation::EncryptStream,
     Operation::GenerateDataKey,
     Operation::GenerateMessageKey,
+    Operation::GenerateFileKey,
     Operation::EncryptRaw,
 ];
 const CREATES: [Operation; 4] =

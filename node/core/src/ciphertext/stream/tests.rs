@@ -36,7 +36,13 @@ fn plaintext(bytes: usize) -> Vec<u8> {
 }
 
 fn begun(salt: u8) -> StreamSealer {
-    StreamSealer::begin(&material(), &bound(), Fresh::drawn([salt; 32]), Fresh::drawn([7; NONCE_PREFIX_BYTES]))
+    StreamSealer::begin(
+        &material(),
+        &bound(),
+        Binding::None,
+        Fresh::drawn([salt; 32]),
+        Fresh::drawn([7; NONCE_PREFIX_BYTES]),
+    )
 }
 
 fn secret(bytes: &[u8]) -> SecretBytes {
@@ -266,7 +272,7 @@ fn refuses_headers_of_another_shape() {
     assert_eq!(StreamHeader::parse(&[&head[..], &[0]].concat()).err(), Some(Malformed::Trailing));
     for at in 75..80 {
         let mut changed = head.clone();
-        changed[at] = 1;
+        changed[at] = 2;
         assert_eq!(StreamHeader::parse(&changed).err(), Some(Malformed::Unknown), "byte {at}");
     }
 }

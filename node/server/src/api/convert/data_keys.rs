@@ -63,6 +63,16 @@ pub(in crate::api) fn generate_message_key_done(
     }
 }
 
+pub(in crate::api) fn generate_file_key(req: v1::GenerateFileKeyRequest) -> Parsed<MessageKeyRequest> {
+    generate_message_key(v1::GenerateMessageKeyRequest { name: req.name, context: req.context, read: req.read })
+}
+
+pub(in crate::api) fn generate_file_key_done(made: (StreamMessageKey, u64)) -> v1::GenerateFileKeyResponse {
+    let v1::GenerateMessageKeyResponse { header, message_key, associated_data, version, revision } =
+        generate_message_key_done(made);
+    v1::GenerateFileKeyResponse { header, message_key, associated_data, version, revision }
+}
+
 pub(in crate::api) fn open_message_key(req: v1::OpenMessageKeyRequest) -> Parsed<MessageKeyRequest> {
     let (name, context) = (key_name(&req.name)?, context(&req.context)?);
     Ok(MessageKeyRequest { name, context, header: Some(req.header.into()), read: read(req.read) })

@@ -420,3 +420,36 @@ fn the_time_of_a_stream_is_that_of_its_opening() {
         assert!(!text.contains("request_duration_seconds_count{operation=\"Encrypt\"}"), "{text}");
     });
 }
+
+#[test]
+fn refuses_the_key_of_a_file_to_a_caller_without_its_context() {
+    use super::algorithms::{call, outcome};
+    use claviger_core::feature_level::FeatureLevel;
+    for (feature_level, told) in [(FeatureLevel::SUPPORTED, "undecryptable"), (FeatureLevel(6), "ok")] {
+        simulate(async {
+            let node = TestNode::found_with(|config| NodeConfig { feature_level, ..config }).await;
+            let (right, wrong) = (pairs(&[("customer", "17")]), pairs(&[("customer", "18")]));
+            let made = call!(
+                node.app,
+                CryptoClient.generate_file_key(GenerateFileKeyRequest { name: key("a"), context: right.clone() })
+            )
+            .unwrap();
+            let open = async |header: &[u8], context| {
+                call!(
+                    node.app,
+                    CryptoClient.open_message_key(OpenMessageKeyRequest {
+                        name: key("a"),
+                        context: context,
+                        header: header.to_vec().into()
+                    })
+                )
+            };
+            assert_eq!(open(&made.header, right).await.unwrap().message_key, made.message_key);
+            assert_eq!(outcome(&open(&made.header, wrong.clone()).await), told);
+            let mut unmarked = made.header.to_vec();
+            unmarked[75] = 0;
+            assert_eq!(outcome(&open(&unmarked, wrong).await), told);
+            assert!(made.header.starts_with(b"CLAV\x01\x02\0\0"), "0.2.0 recognizes a file by these bytes");
+        });
+    }
+}
