@@ -40,6 +40,7 @@ dated!(GenerateDataKeyResponse, GenerateFileKeyResponse, GenerateMessageKeyRespo
 dated!(CreateObjectResponse, RegisterObjectResponse, UpdateObjectResponse, ActivateObjectResponse);
 dated!(RevokeObjectResponse, DestroyObjectResponse, GetObjectResponse, ListObjectsResponse);
 dated!(ExportObjectResponse, EncryptRawResponse, DecryptRawResponse, MacRawResponse);
+dated!(RestoreObjectResponse, ListRestorableObjectsResponse, SetObjectQuotaResponse);
 dated!(PrepareKeyVersionResponse, GetPublicKeySetResponse);
 dated!(SignResponse, VerifyResponse, DecapsulateResponse, GetPublicKeyResponse, GetTenantResponse);
 dated!(EnableKeyVersionResponse, DisableKeyVersionResponse, DestroyKeyVersionResponse, RestoreKeyVersionResponse);

@@ -56,7 +56,7 @@ impl Client {
         .await
     }
 
-    /// Stops an object from encrypting, for good.
+    /// Stops nodes from encrypting with an object, for good.
     pub async fn revoke_object(&self, mut ask: v1::RevokeObjectRequest) -> Result<v1::RevokeObjectResponse, Error> {
         ask.request_id = self.request_id(ask.request_id);
         self.call(
@@ -67,7 +67,7 @@ impl Client {
         .await
     }
 
-    /// Deletes the material of an object that is not active, at once.
+    /// Ends an object that is not active. Its material is deleted after the wait of its tenant.
     pub async fn destroy_object(&self, mut ask: v1::DestroyObjectRequest) -> Result<v1::DestroyObjectResponse, Error> {
         ask.request_id = self.request_id(ask.request_id);
         self.call(
@@ -76,6 +76,32 @@ impl Client {
             |channel, ask| async move { ObjectsClient::new(channel).destroy_object(ask).await },
         )
         .await
+    }
+
+    /// Brings a destroyed object back, while its material is kept.
+    pub async fn restore_object(&self, mut ask: v1::RestoreObjectRequest) -> Result<v1::RestoreObjectResponse, Error> {
+        ask.request_id = self.request_id(ask.request_id);
+        let send = |channel, ask| async move { ObjectsClient::new(channel).restore_object(ask).await };
+        self.call_confirmed("Objects/RestoreObject", ask, send).await
+    }
+
+    /// One page of a tenant's destroyed objects that can be restored.
+    pub async fn list_restorable_objects(
+        &self,
+        ask: v1::ListRestorableObjectsRequest,
+    ) -> Result<v1::ListRestorableObjectsResponse, Error> {
+        let send = |channel, ask| async move { ObjectsClient::new(channel).list_restorable_objects(ask).await };
+        self.call(Repeat::Always, ask, send).await
+    }
+
+    /// Limits the number of a tenant's objects.
+    pub async fn set_object_quota(
+        &self,
+        mut ask: v1::SetObjectQuotaRequest,
+    ) -> Result<v1::SetObjectQuotaResponse, Error> {
+        ask.request_id = self.request_id(ask.request_id);
+        let send = |channel, ask| async move { ObjectsClient::new(channel).set_object_quota(ask).await };
+        self.call(Repeat::Always, ask, send).await
     }
 
     /// One object, without its material.

@@ -4,7 +4,7 @@ use crate::confirm::confirm;
 use crate::display::time;
 use crate::failure::Failure;
 use crate::files::{self, Readers};
-use crate::output::{Report, table};
+use crate::output::{Report, table, warn};
 use crate::settings::Settings;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, v1};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 
 pub const EXAMPLES: &str = "\
-Objects are the raw keys and secrets of KMIP clients. Administrators and auditors can list them. The other commands need \
+Objects are the raw keys and secrets of KMIP clients. Administrators and auditors can list them, and administrators restore them. The other commands need \
 rights to the objects of the tenant: see `claviger role grant --help`.
 
 Examples:
@@ -23,14 +23,16 @@ Examples:
   claviger object get bucket-key --tenant ceph
   claviger object export bucket-key --tenant ceph --out bucket-key.bin
   claviger object revoke bucket-key --tenant ceph
-  claviger object destroy bucket-key --tenant ceph";
+  claviger object destroy bucket-key --tenant ceph
+  claviger object list --destroyed --tenant ceph
+  claviger object restore bucket-key --tenant ceph";
 
 /// What to do with objects.
 #[derive(Subcommand)]
 pub enum Verb {
     /// List the objects of a tenant, oldest first.
     #[command(after_help = EXAMPLES)]
-    List(Tenant),
+    List(List),
     /// Show an object, without its material.
     #[command(after_help = EXAMPLES)]
     Get(Named),
@@ -40,12 +42,24 @@ pub enum Verb {
     /// Write the material of an object to a file, in clear.
     #[command(after_help = EXAMPLES)]
     Export(Export),
-    /// Stop an object from encrypting, for good. It still decrypts, and can be exported.
+    /// Stop nodes from encrypting with an object, for good. Clients can still fetch it, and encrypt themselves.
     #[command(after_help = EXAMPLES)]
     Revoke(Final),
-    /// Delete the material of an object that is not active, at once.
+    /// End an object that is not active. Its material is deleted after the wait of its tenant.
     #[command(after_help = EXAMPLES)]
     Destroy(Final),
+    /// Bring a destroyed object back, before its material is deleted.
+    #[command(after_help = EXAMPLES)]
+    Restore(Named),
+}
+
+#[derive(Args)]
+pub struct List {
+    #[command(flatten)]
+    tenant: Tenant,
+    /// List the destroyed objects that can still be restored.
+    #[arg(long)]
+    destroyed: bool,
 }
 
 #[derive(Args)]
@@ -127,7 +141,9 @@ impl Final {
 pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
     let client = settings.client()?;
     let object = match verb {
-        Verb::List(tenant) => return list(&client, tenant.parent(settings)?).await,
+        Verb::List(ask) if ask.destroyed => return list_destroyed(&client, ask.tenant.parent(settings)?).await,
+        Verb::List(ask) => return list(&client, ask.tenant.parent(settings)?).await,
+        Verb::Restore(ask) => restore(&client, &ask, settings).await?,
         Verb::Get(ask) => {
             client.get_object(v1::GetObjectRequest { name: ask.path(&client, settings).await? }).await?.object
         }
@@ -160,11 +176,14 @@ pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
             exported.object
         }
         Verb::Revoke(ask) => {
-            let name = ask.confirmed(&client, settings, "A revoked object can never encrypt again.", "revoke").await?;
+            let warning = "Nodes will never encrypt with this object again. Clients that fetch it, as Ceph does, go on using it until it is \
+                           destroyed, or they lose the right `export`.";
+            let name = ask.confirmed(&client, settings, warning, "revoke").await?;
             client.revoke_object(v1::RevokeObjectRequest { name, ..Default::default() }).await?.object
         }
         Verb::Destroy(ask) => {
-            let warning = "All data that this object has encrypted becomes unreadable. There is no waiting period.";
+            let warning = "All data that this object has encrypted becomes unreadable at once. An administrator can restore it during \
+                           the wait of its tenant, but only at feature level 7.";
             let name = ask.confirmed(&client, settings, warning, "destroy").await?;
             client.destroy_object(v1::DestroyObjectRequest { name, ..Default::default() }).await?.object
         }
@@ -190,6 +209,65 @@ async fn list(client: &Client, parent: String) -> Result<Report, Failure> {
         false => table(&HEAD, &objects.iter().map(row).collect::<Vec<_>>()),
     };
     Ok(Report::new(json!({ "objects": objects.iter().map(as_json).collect::<Vec<_>>() }), text))
+}
+
+/// The one that is deleted first comes first.
+async fn restorable(client: &Client, parent: &str) -> Result<Vec<(v1::Object, String)>, Failure> {
+    let (mut request, mut all) =
+        (v1::ListRestorableObjectsRequest { parent: parent.into(), ..Default::default() }, Vec::new());
+    loop {
+        let page = client.list_restorable_objects(request.clone()).await?;
+        all.extend(
+            page.objects.into_iter().map(|one| (one.object.unwrap_or_default(), time(one.delete_time.as_ref()))),
+        );
+        if page.next_page_token.is_empty() {
+            all.sort_by(|a, b| a.1.cmp(&b.1));
+            return Ok(all);
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+async fn list_destroyed(client: &Client, parent: String) -> Result<Report, Failure> {
+    let (mut rows, mut objects) = (Vec::new(), Vec::new());
+    for (object, until) in restorable(client, &parent).await? {
+        objects.push(json!({ "object": as_json(&object), "delete_time": until }));
+        rows.push([row(&object), vec![until]].concat());
+    }
+    let text = match rows.is_empty() {
+        true => format!("no destroyed object of {parent} can be restored"),
+        false => table(&["id", "kind", "was", "created", "names", "restorable until"], &rows),
+    };
+    Ok(Report::new(json!({ "destroyed": objects }), text))
+}
+
+async fn restore(client: &Client, ask: &Named, settings: &Settings) -> Result<Option<v1::Object>, Failure> {
+    let is_id = ask.name.parse::<ObjectId>().is_ok() || ask.name.parse::<claviger_core::object::ObjectPath>().is_ok();
+    let (parent, path) = match is_id {
+        true => ask
+            .path(client, settings)
+            .await
+            .map(|path| (path.split("/objects/").next().unwrap_or_default().to_owned(), Some(path)))?,
+        false => (ask.tenant.parent(settings)?, None),
+    };
+    let mut found = restorable(client, &parent).await?;
+    found.retain(|(object, _)| {
+        path.as_ref().map_or_else(|| object.names.contains(&ask.name), |path| object.name == *path)
+    });
+    let [(before, _)] = &found[..] else {
+        let how_many = if found.is_empty() { "no destroyed object" } else { "more than one destroyed object" };
+        return Err(Failure::new(format!("there is {how_many} {:?} in {parent} that can be restored", ask.name))
+            .next("`claviger object list --destroyed` shows them with their ids; --tenant names another tenant"));
+    };
+    let restored = client
+        .restore_object(v1::RestoreObjectRequest { name: before.name.clone(), ..Default::default() })
+        .await?
+        .object;
+    for name in before.names.iter().filter(|name| restored.as_ref().is_some_and(|object| !object.names.contains(name)))
+    {
+        warn(&format!("another object has the name {name:?} now, so clients find this one only by its id"));
+    }
+    Ok(restored)
 }
 
 const HEAD: [&str; 5] = ["id", "kind", "state", "created", "names"];

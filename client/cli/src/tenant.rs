@@ -48,12 +48,15 @@ pub struct Set {
     /// Rotate AES keys that are created from now on this often.
     #[arg(long, group = "change", value_name = "DAYS", value_parser = period::parse_or_never)]
     rotate_every: Option<Duration>,
-    /// Let every version wait at least this long for its destruction.
+    /// Let every version wait at least this long for its destruction, and keep destroyed objects restorable for this long.
     #[arg(long, group = "change", value_name = "DAYS", value_parser = period::parse)]
     destroy_after: Option<Duration>,
     /// Allow at most this many keys.
     #[arg(long, group = "change", value_name = "N")]
     keys: Option<u32>,
+    /// Allow at most this many objects of KMIP clients.
+    #[arg(long, group = "change", value_name = "N")]
+    objects: Option<u32>,
 }
 
 /// `tenants/{tenant}`, for the given tenant or else that of the settings.
@@ -90,33 +93,48 @@ pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
             .get_tenant(&full_name(ask.tenant.as_deref(), settings)?)
             .await
             .map(|got| (got.tenant, got.revision))?,
-        Verb::Set(ask) => {
-            let request = v1::UpdateTenantRequest {
-                name: full_name(ask.named.tenant.as_deref(), settings)?,
-                rotation_period: ask.rotate_every,
-                destroy_scheduled_duration: ask.destroy_after,
-                keys_max: ask.keys,
-                ..Default::default()
-            };
-            client.update_tenant(request).await.map(|set| (set.tenant, set.revision))?
-        }
+        Verb::Set(ask) => set(&client, full_name(ask.named.tenant.as_deref(), settings)?, &ask).await?,
     };
-    let v1::Tenant { name, rotation_period, destroy_scheduled_duration: wait, keys_max, keys } =
+    let v1::Tenant { name, rotation_period, destroy_scheduled_duration: wait, keys_max, keys, objects_max, objects } =
         tenant.unwrap_or_default();
     let has_quota = keys_max > 0;
     let json = json!({
         "name": name, "rotation_period_seconds": period::seconds(rotation_period), "destroy_scheduled_seconds": period::seconds(wait),
         "keys_max": has_quota.then_some(keys_max), "keys": has_quota.then_some(keys),
+        "objects_max": (objects_max > 0).then_some(objects_max), "objects": (objects_max > 0).then_some(objects),
     });
     let row = [
         Some(name),
         rotation_period.map(period::text),
         wait.map(period::text),
         has_quota.then(|| format!("{keys} of {keys_max} keys")),
+        (objects_max > 0).then(|| format!("{objects} of {objects_max}")),
     ];
     let row = row.map(|cell| cell.unwrap_or_else(|| "not set".into())).to_vec();
     Ok(Report::new(
         json!({ "tenant": json, "revision": revision }),
-        table(&["tenant", "rotate every", "destroy after", "quota"], &[row]),
+        table(&["tenant", "rotate every", "destroy after", "quota", "objects"], &[row]),
     ))
+}
+
+/// The quota of objects has a call of its own.
+async fn set(client: &Client, name: String, ask: &Set) -> Result<(Option<v1::Tenant>, u64), Failure> {
+    let mut answer = (None, 0);
+    if ask.rotate_every.is_some() || ask.destroy_after.is_some() || ask.keys.is_some() {
+        let request = v1::UpdateTenantRequest {
+            name: name.clone(),
+            rotation_period: ask.rotate_every,
+            destroy_scheduled_duration: ask.destroy_after,
+            keys_max: ask.keys,
+            ..Default::default()
+        };
+        answer = client.update_tenant(request).await.map(|set| (set.tenant, set.revision))?;
+    }
+    let Some(objects_max) = ask.objects else { return Ok(answer) };
+    let set =
+        client.set_object_quota(v1::SetObjectQuotaRequest { parent: name, objects_max, ..Default::default() }).await;
+    if set.is_err() && answer.0.is_some() {
+        crate::output::warn("the other settings were changed, but not --objects");
+    }
+    Ok(set.map(|set| (set.tenant, set.revision))?)
 }

@@ -279,6 +279,11 @@ impl Keyring {
         RecordKey { tenant: TenantTag([0xff; 16]), ..self.tagged(Table::Material, &ctx) }
     }
 
+    pub fn restorable_object_record(&self, path: &ObjectPath) -> RecordKey {
+        let ctx = tag_ctx(Table::RestorableObject, &path.tenant).fixed(&path.id.0);
+        RecordKey { tenant: self.tenant_tag(&path.tenant), ..self.tagged(Table::RestorableObject, &ctx) }
+    }
+
     pub fn object_material_record(&self, path: &ObjectPath) -> RecordKey {
         self.tagged(Table::Material, &tag_ctx(Table::Material, &path.tenant).u8(4).fixed(&path.id.0))
     }

@@ -174,6 +174,27 @@ impl ObjectRecord {
     }
 }
 
+/// An object as it was before its destruction. Its material is deleted only after a wait.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestorableObject {
+    pub object: ObjectRecord,
+    /// An administrator can restore it until then, at least.
+    pub until: UnixMs,
+}
+
+impl Canonical for RestorableObject {
+    fn write(&self, w: &mut Writer) {
+        w.u16(FORMAT).u64(self.until.0);
+        self.object.write(w);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        if r.u16()? != FORMAT {
+            return Err(Malformed::Unknown);
+        }
+        Ok(RestorableObject { until: UnixMs::read(r)?, object: ObjectRecord::read(r)? })
+    }
+}
+
 impl Canonical for ObjectSpec {
     fn write(&self, w: &mut Writer) {
         w.u8(self.kind as u8)

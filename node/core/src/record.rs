@@ -57,10 +57,12 @@ pub enum Table {
     Ticket = 134,
     /// Requests that wait for approvals, or were executed with them, by number.
     PendingApproval = 135,
+    /// Destroyed objects whose material is still kept, by tenant and id.
+    RestorableObject = 136,
 }
 
 impl Table {
-    const ALL: [Table; 23] = [
+    const ALL: [Table; 24] = [
         Table::ClusterConfig,
         Table::Slot,
         Table::MemberList,
@@ -84,6 +86,7 @@ impl Table {
         Table::Page,
         Table::Ticket,
         Table::PendingApproval,
+        Table::RestorableObject,
     ];
 
     /// True if tags and values of this table are secret.

@@ -1,4 +1,4 @@
-//! Walks over all keys, and rotates and destroys what is due. Every open node does so: the leader may be sealed, and of equal changes
+//! Walks over all keys and destroyed objects, and rotates and destroys what is due. Every open node does so: the leader may be sealed, and of equal changes
 //! only one is accepted.
 
 use crate::service::{ReadOptions, Service};
@@ -8,6 +8,7 @@ use claviger_core::decide::{self, NEEDS_RSA_KEY, TxnContext, TxnMetadata, VoterC
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::key::{DAY_MS, KeyRecord};
 use claviger_core::mutation;
+use claviger_core::object::ObjectPath;
 use claviger_core::policy::{Operation, Unauthenticated};
 use claviger_core::secret::SecretBytes;
 use claviger_core::time::UnixMs;
@@ -81,7 +82,39 @@ impl Walk<'_> {
         if unreadable > 0 {
             tracing::error!(keys = unreadable, "the records of some keys cannot be read; the schedule skips them");
         }
-        served.map(drop)
+        served?;
+        self.delete_objects().await
+    }
+
+    /// Deletes the material of destroyed objects whose wait is over.
+    async fn delete_objects(&mut self) -> Result<(), Error> {
+        let (service, mut after) = (self.service, None);
+        while !service.ledger.is_rehearsal() {
+            let now = self.now();
+            let found = decide::restorable_objects_after(
+                &service.seal.opened()?.txn_ctx(&service.ledger.view(), now),
+                after,
+                KEYS_AT_ONCE,
+            );
+            for (place, _) in found.iter().filter(|(_, one)| one.is_none()) {
+                tracing::error!(record = ?place, "the record of a destroyed object cannot be read, so its material stays");
+            }
+            for due in found.iter().filter_map(|(_, one)| one.as_ref()).filter(|one| one.until <= now) {
+                let (clocks, path) = (self.clocks().await?, &due.object.path);
+                match self.delay() {
+                    None => carry_out(service, Due::Object(path), clocks).await?,
+                    Some(when) => {
+                        tracing::warn!(object = %path.id, "the material of an object will be deleted {when}; `claviger object restore` prevents that")
+                    }
+                }
+            }
+            if found.len() < KEYS_AT_ONCE {
+                break;
+            }
+            after = found.last().map(|(place, _)| *place);
+            runtime::sleep(STEP_EVERY).await;
+        }
+        Ok(())
     }
 
     /// This node's time, without a recent leap ahead.
@@ -157,6 +190,8 @@ enum Due<'a> {
     Rescheduling(&'a KeyRecord),
     /// Of this version.
     Destruction(&'a KeyRecord, u32),
+    /// The material of this destroyed object.
+    Object(&'a ObjectPath),
 }
 
 /// Its audit record is that of the same call, without a caller. There is none if another node was faster.
@@ -164,17 +199,17 @@ async fn carry_out(service: &Arc<Service>, due: Due<'_>, clocks: VoterClocks) ->
     if service.audit_log.failed() {
         return Err(UnavailableReason::AuditLogFull.into());
     }
-    let begin = |operation, key: &KeyRecord, detail: Option<String>| {
-        let ctx = service.attempt(Err(Unauthenticated::NoCertificate), operation).optional();
-        ctx.about(&key.name);
-        ctx.changes(detail.into_iter().collect());
-        ctx
+    let (operation, subject) = match due {
+        Due::Rotation(key) => (Operation::RotateKey, key.name.to_string()),
+        Due::Rescheduling(key) => (Operation::UpdateKey, key.name.to_string()),
+        Due::Destruction(key, _) => (Operation::DestroyKeyVersion, key.name.to_string()),
+        Due::Object(path) => (Operation::DestroyObject, path.to_string()),
     };
-    let ctx = match due {
-        Due::Rotation(key) => begin(Operation::RotateKey, key, None),
-        Due::Rescheduling(key) => begin(Operation::UpdateKey, key, None),
-        Due::Destruction(key, number) => begin(Operation::DestroyKeyVersion, key, Some(subject::version(Some(number)))),
-    };
+    let ctx = service.attempt(Err(Unauthenticated::NoCertificate), operation).optional();
+    ctx.concerns(subject);
+    if let Due::Destruction(_, number) = due {
+        ctx.changes(vec![subject::version(Some(number))]);
+    }
     let intent = ctx.intent();
     let decided = match (decide_due(service, due, clocks, &intent, None).await, due) {
         (Err(why), Due::Rotation(key)) if why == NEEDS_RSA_KEY => {
@@ -203,6 +238,7 @@ async fn decide_due(
     let metadata = TxnMetadata { request: None, page: Some(intent.to_bytes()) };
     let drbg = &mut entropy::drbg(&*service.env.entropy);
     let decision = match due {
+        Due::Object(path) => return Ok(decide::delete_object_due(&txn_ctx, path, clocks, metadata, drbg)?),
         Due::Rotation(key) => decide::rotate_due(&txn_ctx, &key.name, clocks, metadata, drbg)?,
         Due::Rescheduling(key) => decide::reschedule(&txn_ctx, &key.name, clocks, metadata, drbg)?,
         Due::Destruction(key, number) => decide::destroy_due(&txn_ctx, (&key.name, number), clocks, metadata, drbg)?,

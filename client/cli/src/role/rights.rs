@@ -187,9 +187,9 @@ fn changed(role: Option<&v1::Role>, revision: u64, has: &Rights, new: &Rights) -
             Right::Key(Use::ExportObjects, all) => warn(&format!(
                 "`export` gives out {all} in clear: a copy cannot be disabled, revoked or destroyed from here"
             )),
-            Right::Key(Use::DestroyObjects, all) => {
-                warn(&format!("`destroy` deletes any of {all} at once, without a waiting period or approvals"))
-            }
+            Right::Key(Use::DestroyObjects, all) => warn(&format!(
+                "`destroy` ends any of {all} at once, without approvals; an administrator can restore it only during the wait of its tenant"
+            )),
             Right::Key(Use::Manage, keys) => {
                 warn(&format!("`manage` can lift the protection of {keys}, and schedule a destruction"))
             }

@@ -17,6 +17,7 @@ pub(crate) mod members;
 mod names;
 mod objects;
 mod requests;
+mod restorable_objects;
 pub(crate) mod roles;
 mod security_keys;
 mod tenants;
@@ -65,6 +66,9 @@ pub use objects::{
     read_object, register_object, revoke_object, update_object,
 };
 pub use requests::{REQUEST_KEPT_MS, Replayed, RequestRecord, delete_requests, expired_requests, replay};
+pub use restorable_objects::{
+    RestorableObjectList, delete_object_due, list_restorable_objects, restorable_objects_after, restore_object,
+};
 pub use roles::{
     DENIED_MAX, Role, RoleCursor, RoleList, allow_certificate, delete_role, deny_certificate, list_denied, list_roles,
     read_role, set_role,
@@ -72,7 +76,7 @@ pub use roles::{
 pub use security_keys::{
     add_security_key, remove_security_key, replace_security_keys, security_keys, set_security_key_policy,
 };
-pub use tenants::{UpdateTenantRequest, list_tenants, read_tenant, update_tenant};
+pub use tenants::{UpdateTenantRequest, list_tenants, read_tenant, set_object_quota, tenant_exists, update_tenant};
 
 use crate::crypto::sha256;
 use crate::error::{Error, InvalidRequest};

@@ -2,14 +2,17 @@
 //! object moves out of its tenant's collection: searches no longer pass over it, and the audit log can still name it.
 
 use super::draft::Draft;
+use super::tenants::count_object;
 use super::{Decision, PAGE_BYTES_MAX, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
+use crate::feature_level::FeatureLevel;
+use crate::key::DESTROY_WAIT_MS;
 use crate::name::{ObjectId, Segment};
 use crate::object::{
     AES, FRAME_BYTES_MAX, MATERIAL_BYTES_MAX, NAME_BYTES_MAX, ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord,
-    ObjectSpec, ObjectState,
+    ObjectSpec, ObjectState, RestorableObject,
 };
 use crate::policy::{
     Action, ActivateObject, CreateObject, DestroyObject, ListObjects, Permit, RegisterObject, RevokeObject,
@@ -17,6 +20,7 @@ use crate::policy::{
 };
 use crate::record::{Collection, RecordKey, Table};
 use crate::secret::{Secret, SecretBytes};
+use crate::time::UnixMs;
 
 const GENERATED_BYTES_MAX: usize = 128;
 
@@ -97,6 +101,10 @@ fn store<A: Action<On = Segment>>(
         history,
     };
     let mut draft = Draft::by(txn_ctx, permit);
+    let tenant = count_object(txn_ctx, &mut draft, permit.on(), 1, drbg)?;
+    if (1..=tenant.objects).contains(&tenant.objects_max) {
+        return Err(InvalidRequest::TooMany("objects in this tenant: destroy some, or have its quota raised").into());
+    }
     set_metadata(txn_ctx, &mut draft, &mut object, new.metadata.clone(), drbg)?;
     draft.rely(&txn_ctx.keyring.buckets_record());
     let sealed = txn_ctx.wrapping_keys.seal_object(&object, material, drbg.fresh());
@@ -156,10 +164,12 @@ fn advance<A: Action<On = ObjectPath>>(
     written(txn_ctx, Draft::by(txn_ctx, permit), object, stamp, drbg)
 }
 
-/// Deletes the material at once, as KMIP demands, and frees the names.
+/// Ends the object for its clients at once, as KMIP demands, and frees the names. The material stays for the tenant's wait, which begins
+/// at `from`; at a lower feature level it is deleted at once.
 pub fn destroy_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<DestroyObject>,
+    from: UnixMs,
     stamp: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Decided {
@@ -171,15 +181,26 @@ pub fn destroy_object(
         draft.delete(txn_ctx.keyring.object_name_record(&object.path.tenant, name));
     }
     draft.delete(txn_ctx.keyring.object_record(&object.path));
-    draft.delete(txn_ctx.keyring.object_material_record(&object.path));
-    draft.put_sealed(RecordKey::last_destruction(), &[], drbg);
+    let tenant = count_object(txn_ctx, &mut draft, &object.path.tenant, -1, drbg)?;
+    if txn_ctx.needs(FeatureLevel::RESTORABLE_OBJECTS).is_ok() {
+        let wait_ms = if tenant.destroy_wait_ms > 0 { tenant.destroy_wait_ms } else { DESTROY_WAIT_MS };
+        let restorable = RestorableObject { object: object.clone(), until: from.plus_ms(wait_ms) };
+        draft.put_sealed(txn_ctx.keyring.restorable_object_record(&object.path), &restorable.to_bytes(), drbg);
+    } else {
+        delete_material(txn_ctx, &mut draft, &object.path, drbg);
+    }
     object.metadata.attributes.clear();
     object.spec.frame.clear();
     object.history.push((ObjectState::Destroyed, txn_ctx.date()));
     written(txn_ctx, draft, object, stamp, drbg)
 }
 
-fn set_metadata(
+pub(super) fn delete_material(txn_ctx: &TxnContext<'_>, draft: &mut Draft<'_, '_>, path: &ObjectPath, drbg: &mut Drbg) {
+    draft.delete(txn_ctx.keyring.object_material_record(path));
+    draft.put_sealed(RecordKey::last_destruction(), &[], drbg);
+}
+
+pub(super) fn set_metadata(
     txn_ctx: &TxnContext<'_>,
     draft: &mut Draft<'_, '_>,
     object: &mut ObjectRecord,
@@ -199,7 +220,7 @@ fn set_metadata(
     Ok(())
 }
 
-fn written(
+pub(super) fn written(
     txn_ctx: &TxnContext<'_>,
     mut draft: Draft<'_, '_>,
     mut object: ObjectRecord,

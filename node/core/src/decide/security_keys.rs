@@ -19,7 +19,8 @@ use crate::security_key::{
 };
 
 /// Calls that need a security key, or custodians in its place, although no approval policy can list them.
-pub(super) const ALSO_DANGEROUS: [Operation; 5] = [
+pub(super) const ALSO_DANGEROUS: [Operation; 6] = [
+    Operation::RestoreObject,
     Operation::SetApprovalPolicy,
     Operation::AddSecurityKey,
     Operation::RemoveSecurityKey,

@@ -5,9 +5,10 @@ use super::{Decision, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
+use crate::feature_level::FeatureLevel;
 use crate::key::{KEYS_MAX, KeyRecord, TenantPolicy};
 use crate::name::Segment;
-use crate::policy::{Permit, UpdateTenant};
+use crate::policy::{Permit, SetObjectQuota, UpdateTenant};
 use crate::record::{Collection, RecordKey, Table, TenantTag};
 use crate::txn::Precondition;
 
@@ -41,6 +42,64 @@ pub fn list_tenants(
 pub fn read_tenant(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> Result<TenantPolicy, InternalError> {
     let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.tenant_record(tenant))?;
     Ok(found.map(|(policy, _)| policy).unwrap_or_default())
+}
+
+/// True if the tenant has a policy, or ever had a key or an object.
+pub fn tenant_exists(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> bool {
+    let had =
+        |table| txn_ctx.view.members_version(&Collection { table, tenant: txn_ctx.keyring.tenant_tag(tenant) }) > 0;
+    had(Table::Key) || had(Table::Material) || txn_ctx.view.record(&txn_ctx.keyring.tenant_record(tenant)).is_some()
+}
+
+/// 0 removes the quota.
+pub fn set_object_quota(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<SetObjectQuota>,
+    most: u32,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<TenantPolicy>, Error> {
+    txn_ctx.needs(FeatureLevel::RESTORABLE_OBJECTS)?;
+    if most > KEYS_MAX {
+        return Err(InvalidRequest::BadField("objects_max", "must be 100,000 at most, or 0 for no quota").into());
+    }
+    let (mut draft, mut policy) = (Draft::by(txn_ctx, &permit), read_tenant(txn_ctx, permit.on())?);
+    if most == 0 {
+        policy.objects = 0;
+    } else if policy.objects_max == 0 {
+        let objects = Collection { table: Table::Material, tenant: txn_ctx.keyring.tenant_tag(permit.on()) };
+        draft.also(Precondition::Members(objects, txn_ctx.view.members_version(&objects)));
+        policy.objects = count(txn_ctx, &objects, most);
+    }
+    policy.objects_max = most;
+    if policy.objects > most {
+        return Err(
+            InvalidRequest::BadField("objects_max", "is below the number of objects that the tenant has").into()
+        );
+    }
+    let bytes = policy.to_bytes();
+    draft.put_sealed(txn_ctx.keyring.tenant_record(permit.on()), &bytes, drbg);
+    Ok(draft.finish(metadata, &bytes, policy, drbg))
+}
+
+/// Adds `change` to the number of the tenant's objects, if they have a quota. Returns the policy from before.
+pub(super) fn count_object(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut Draft<'_, '_>,
+    tenant: &Segment,
+    change: i32,
+    drbg: &mut Drbg,
+) -> Result<TenantPolicy, InternalError> {
+    let (place, policy) = (txn_ctx.keyring.tenant_record(tenant), read_tenant(txn_ctx, tenant)?);
+    draft.rely(&place);
+    if policy.objects_max > 0 {
+        draft.put_sealed(
+            place,
+            &TenantPolicy { objects: policy.objects.saturating_add_signed(change), ..policy }.to_bytes(),
+            drbg,
+        );
+    }
+    Ok(policy)
 }
 
 pub fn update_tenant(

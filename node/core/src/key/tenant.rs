@@ -2,9 +2,11 @@
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 
-/// The highest quota. Setting one counts the tenant's keys in one step.
+/// The highest quota. Setting one counts the tenant's keys, or its objects, in one step.
 pub const KEYS_MAX: u32 = 100_000;
 const FORMAT: u16 = 1;
+/// Adds the quota of objects. Written only if there is one.
+const FORMAT_WITH_OBJECTS: u16 = 2;
 
 /// 0 means "not set" in every field. A tenant without a record has none set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,16 +18,26 @@ pub struct TenantPolicy {
     pub keys_max: u32,
     /// Counted only while `keys_max` is set: the count lets only one key of the tenant be created at a time.
     pub keys: u32,
+    pub objects_max: u32,
+    /// As `keys`. Destroyed objects do not count.
+    pub objects: u32,
 }
 
 impl Canonical for TenantPolicy {
     fn write(&self, w: &mut Writer) {
-        w.u16(FORMAT).u64(self.rotation_period_ms).u64(self.destroy_wait_ms).u32(self.keys_max).u32(self.keys);
+        w.u16(if self.objects_max > 0 { FORMAT_WITH_OBJECTS } else { FORMAT });
+        w.u64(self.rotation_period_ms).u64(self.destroy_wait_ms).u32(self.keys_max).u32(self.keys);
+        if self.objects_max > 0 {
+            w.u32(self.objects_max).u32(self.objects);
+        }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        if r.u16()? != FORMAT {
+        let format = r.u16()?;
+        let (rotation_period_ms, destroy_wait_ms, keys_max, keys) = (r.u64()?, r.u64()?, r.u32()?, r.u32()?);
+        let (objects_max, objects) = if format == FORMAT_WITH_OBJECTS { (r.u32()?, r.u32()?) } else { (0, 0) };
+        if format != FORMAT && objects_max == 0 {
             return Err(Malformed::Unknown);
         }
-        Ok(TenantPolicy { rotation_period_ms: r.u64()?, destroy_wait_ms: r.u64()?, keys_max: r.u32()?, keys: r.u32()? })
+        Ok(TenantPolicy { rotation_period_ms, destroy_wait_ms, keys_max, keys, objects_max, objects })
     }
 }

@@ -193,6 +193,9 @@ operations! {
     101 Keys   PrepareKeyVersion      KeyName;
     102 Keys   GetPublicKeySet        KeyName;
     103 Crypto GenerateFileKey        KeyName;
+    104 Objects RestoreObject         ObjectPath;
+    105 Objects ListRestorableObjects Segment;
+    106 Objects SetObjectQuota        Segment;
 }
 
 impl Operation {

@@ -47,6 +47,29 @@ impl Objects for GrpcApi {
         self.close(ctx, answer.map(convert::destroy_object_done)).await
     }
 
+    async fn restore_object(&self, request: Request<v1::RestoreObjectRequest>) -> Reply<v1::RestoreObjectResponse> {
+        let (ctx, req) = self.admit(request, Operation::RestoreObject);
+        let answer = async { self.service.restore_object(ctx.known()?, convert::restore_object(req)?).await }.await;
+        self.close(ctx, answer.map(convert::restore_object_done)).await
+    }
+
+    async fn list_restorable_objects(
+        &self,
+        request: Request<v1::ListRestorableObjectsRequest>,
+    ) -> Reply<v1::ListRestorableObjectsResponse> {
+        let (ctx, req) = self.admit(request, Operation::ListRestorableObjects);
+        let answer =
+            async { self.service.list_restorable_objects(ctx.known()?, convert::list_restorable_objects(req)?).await }
+                .await;
+        self.close(ctx, answer.map(convert::list_restorable_objects_done)).await
+    }
+
+    async fn set_object_quota(&self, request: Request<v1::SetObjectQuotaRequest>) -> Reply<v1::SetObjectQuotaResponse> {
+        let (ctx, req) = self.admit(request, Operation::SetObjectQuota);
+        let answer = async { self.service.set_object_quota(ctx.known()?, convert::set_object_quota(req)?).await }.await;
+        self.close(ctx, answer.map(convert::set_object_quota_done)).await
+    }
+
     async fn get_object(&self, request: Request<v1::GetObjectRequest>) -> Reply<v1::GetObjectResponse> {
         let (ctx, req) = self.admit(request, Operation::GetObject);
         let answer = async { self.service.get_object(ctx.known()?, convert::get_object(req)?).await }.await;

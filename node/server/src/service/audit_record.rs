@@ -49,7 +49,7 @@ impl Service {
             Operation::Sign | Operation::SignVersion => Operation::Encrypt,
             Operation::Verify | Operation::Decapsulate => Operation::Decrypt,
             Operation::GetPublicKey | Operation::GetPublicKeySet | Operation::GetTenant => Operation::GetKey,
-            Operation::ListTenants => Operation::ListKeys,
+            Operation::ListTenants | Operation::ListRestorableObjects => Operation::ListKeys,
             Operation::ListSecurityKeys => Operation::ListRoles,
             other if other.feature_level() > FeatureLevel::FIRST => Operation::UpdateKey,
             operation => return operation,

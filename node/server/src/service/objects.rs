@@ -5,7 +5,7 @@ use super::{ReadOptions, Reading, RequestContext, RequestStamp, Service};
 use claviger_core::audit::subject;
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::raw::{self, CipherInput, MacInput, RawCiphertext};
-use claviger_core::decide::{self, NewObject, ObjectList, ObjectQuery, TxnContext};
+use claviger_core::decide::{self, NewObject, ObjectList, ObjectQuery, RestorableObjectList, TxnContext};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{ObjectId, Segment};
 use claviger_core::object::{ObjectMetadata, ObjectPath, ObjectRecord};
@@ -33,19 +33,28 @@ impl Replay for ObjectRecord {
 }
 
 impl Service {
-    /// For a protocol without tenants: the only one in which the caller has rights to objects, or the one of them that it names. This
-    /// authorises nothing, so this node's own records are good enough if they give an answer.
+    /// For a protocol without tenants: the only one in which the caller has rights to objects, or the one of them that it names. A name
+    /// that is no tenant's is ignored, because many clients must send one. This authorises nothing, so this node's own records are good
+    /// enough if they give an answer.
     pub async fn object_tenant(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
         self.answered(ctx.operation())?;
         let choose = || {
-            let rights = self.authorizer.standing(ctx.caller()?, &self.ledger.view(), Some(&*self.seal.opened()?))?;
-            let several = InvalidRequest::Unmet(
-                "you have rights to objects in several tenants: send one of them as the user name",
-            );
-            match &rights.object_tenants()[..] {
-                [] => Err(Error::Denied),
-                [only] => Ok(only.clone()),
-                all => Ok(all.iter().find(|tenant| Some(tenant.as_str()) == named).ok_or(several)?.clone()),
+            let (view, opened) = (self.ledger.view(), self.seal.opened()?);
+            let own = self.authorizer.standing(ctx.caller()?, &view, Some(&*opened))?.object_tenants();
+            let named = named.and_then(|named| named.parse::<Segment>().ok());
+            let exists = |tenant| decide::tenant_exists(&opened.txn_ctx(&view, self.env.clock.now()), tenant);
+            let unmet = |why| Err(InvalidRequest::Unmet(why).into());
+            match (&own[..], &named) {
+                ([], _) => Err(Error::Denied),
+                (_, Some(named)) if own.contains(named) => Ok(named.clone()),
+                (_, Some(named)) if exists(named) => {
+                    ctx.concerns(subject::objects_of(named));
+                    unmet(
+                        "the user name is that of a tenant in which you have no rights to objects: send the name of your own",
+                    )
+                }
+                ([only], _) => Ok(only.clone()),
+                _ => unmet("you have rights to objects in several tenants: send one of them as the user name"),
             }
         };
         match choose() {
@@ -122,7 +131,33 @@ impl Service {
         (path, request): (ObjectPath, RequestStamp),
     ) -> Answer<ObjectRecord> {
         ctx.concerns(path.to_string());
-        self.change(ctx, path, request, decide::destroy_object).await
+        self.change(ctx, path, request, |txn_ctx, permit, stamp, drbg| {
+            // The latest of these, so that a slow clock cannot shorten the wait. Asking the voters takes a second if one is silent.
+            let from = txn_ctx.now.max(txn_ctx.clock).max(self.clock_watch.read().steady);
+            decide::destroy_object(txn_ctx, permit, from, stamp, drbg)
+        })
+        .await
+    }
+
+    pub async fn restore_object(
+        &self,
+        ctx: &RequestContext,
+        (path, request): (ObjectPath, RequestStamp),
+    ) -> Answer<ObjectRecord> {
+        ctx.concerns(path.to_string());
+        self.change(ctx, path, request, decide::restore_object).await
+    }
+
+    pub async fn list_restorable_objects(
+        &self,
+        ctx: &RequestContext,
+        (tenant, after): (Segment, Option<[u8; 32]>),
+    ) -> Answer<RestorableObjectList> {
+        ctx.concerns(subject::objects_of(&tenant));
+        let (_admitted, reading) = self.long_call(ctx, ReadOptions::default()).await?;
+        self.read_objects(ctx, &reading, tenant, |txn_ctx, permit| {
+            Ok(decide::list_restorable_objects(txn_ctx, permit, after))
+        })
     }
 
     pub async fn get_object(&self, ctx: &RequestContext, path: ObjectPath) -> Answer<ObjectRecord> {

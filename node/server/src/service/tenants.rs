@@ -51,6 +51,18 @@ impl Service {
         Ok((tenant, policy, reading.sequence()))
     }
 
+    pub async fn set_object_quota(
+        &self,
+        ctx: &RequestContext,
+        (tenant, most, request): (Segment, u32, RequestStamp),
+    ) -> Result<TenantAt, Error> {
+        ctx.concerns(subject::objects_of(&tenant));
+        let changed = self.change(ctx, tenant.clone(), request, |txn_ctx, permit, stamp, drbg| {
+            decide::set_object_quota(txn_ctx, permit, most, stamp, drbg)
+        });
+        changed.await.map(|(policy, revision)| (tenant, policy, revision))
+    }
+
     pub async fn update_tenant(
         &self,
         ctx: &RequestContext,

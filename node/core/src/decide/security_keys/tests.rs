@@ -69,7 +69,7 @@ fn dangerous_calls_of_administrators_need_a_key_and_no_others() {
         unconfirmed(&mut strict(), ADMIN),
         "UpdateKey EnableKey SetRole DeleteRole AllowCertificate CreateJoinTicket SetMemberRole RetireMember RotateRoot AddSlot \
          RemoveSlot SetApprovalPolicy RequireSlots RotateBarrier EnableKeyVersion DestroyKeyVersion ImportKey ExportKeyVersion UpdateTenant \
-         AddSecurityKey RemoveSecurityKey"
+         AddSecurityKey RemoveSecurityKey RestoreObject"
     );
 }
 

@@ -4,10 +4,12 @@ use super::{Parsed, array, bad_field, named, rows, stamp, timestamp, wanted};
 use crate::service::{NewObjectRequest, RequestStamp};
 use bytes::Bytes;
 use claviger_core::crypto::raw::{self, CipherInput, CipherMode, MacInput, RawCiphertext};
-use claviger_core::decide::{NewObject, ObjectList, ObjectQuery};
+use claviger_core::decide::{NewObject, ObjectList, ObjectQuery, RestorableObjectList};
 use claviger_core::error::InvalidRequest;
 use claviger_core::name::Segment;
-use claviger_core::object::{ObjectAttribute, ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord, ObjectSpec};
+use claviger_core::object::{
+    ObjectAttribute, ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord, ObjectSpec, RestorableObject,
+};
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1;
 
@@ -52,10 +54,37 @@ pub(in crate::api) fn get_object(req: v1::GetObjectRequest) -> Parsed<ObjectPath
     named("name", &req.name)
 }
 
+pub(in crate::api) fn restore_object(mut req: v1::RestoreObjectRequest) -> Parsed<(ObjectPath, RequestStamp)> {
+    Ok((named("name", &req.name)?, stamp(&mut req, |req| &mut req.request_id)?))
+}
+
+pub(in crate::api) fn list_restorable_objects(
+    req: v1::ListRestorableObjectsRequest,
+) -> Parsed<(Segment, Option<[u8; 32]>)> {
+    Ok((parent(&req.parent)?, page_start(&req.page_token)?))
+}
+
+pub(in crate::api) fn list_restorable_objects_done(
+    (list, revision): (RestorableObjectList, u64),
+) -> v1::ListRestorableObjectsResponse {
+    let out = |one: RestorableObject| v1::RestorableObject {
+        object: Some(object_out(one.object)),
+        delete_time: Some(timestamp(one.until)),
+    };
+    let next_page_token = list.next.map_or_else(Vec::new, Vec::from).into();
+    v1::ListRestorableObjectsResponse {
+        objects: list.objects.into_iter().map(out).collect(),
+        next_page_token,
+        revision,
+    }
+}
+
+fn page_start(token: &[u8]) -> Parsed<Option<[u8; 32]>> {
+    (!token.is_empty()).then(|| array(token, "the page token that the page before gave")).transpose()
+}
+
 pub(in crate::api) fn list_objects(req: v1::ListObjectsRequest) -> Parsed<(Segment, ObjectQuery)> {
-    let after =
-        (!req.page_token.is_empty()).then(|| array(&req.page_token, "the page token that the page before gave"));
-    let page = ObjectQuery::Page(rows(req.page_size)?, after.transpose()?);
+    let page = ObjectQuery::Page(rows(req.page_size)?, page_start(&req.page_token)?);
     Ok((parent(&req.parent)?, if req.named.is_empty() { page } else { ObjectQuery::Named(req.named) }))
 }
 
@@ -115,10 +144,11 @@ with_object! {
     activate_object_done ActivateObjectResponse,
     revoke_object_done RevokeObjectResponse,
     destroy_object_done DestroyObjectResponse,
+    restore_object_done RestoreObjectResponse,
     get_object_done GetObjectResponse,
 }
 
-fn parent(name: &str) -> Parsed<Segment> {
+pub(super) fn parent(name: &str) -> Parsed<Segment> {
     named("parent", name.strip_prefix("tenants/").ok_or(wanted("a parent as tenants/{tenant}"))?)
 }
 

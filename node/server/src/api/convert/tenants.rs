@@ -48,6 +48,14 @@ pub(in crate::api) fn update_tenant_done(tenant: TenantAt) -> v1::UpdateTenantRe
     v1::UpdateTenantResponse { revision: tenant.2, tenant: Some(tenant_out(tenant)) }
 }
 
+pub(in crate::api) fn set_object_quota(mut req: v1::SetObjectQuotaRequest) -> Parsed<(Segment, u32, RequestStamp)> {
+    Ok((super::objects::parent(&req.parent)?, req.objects_max, stamp(&mut req, |req| &mut req.request_id)?))
+}
+
+pub(in crate::api) fn set_object_quota_done(tenant: TenantAt) -> v1::SetObjectQuotaResponse {
+    v1::SetObjectQuotaResponse { revision: tenant.2, tenant: Some(tenant_out(tenant)) }
+}
+
 fn tenant(name: &str) -> Parsed<Segment> {
     named("name", name.strip_prefix("tenants/").ok_or(bad_field("name", "must have the form tenants/{tenant}"))?)
 }
@@ -59,5 +67,7 @@ fn tenant_out((tenant, policy, _): TenantAt) -> v1::Tenant {
         destroy_scheduled_duration: duration(policy.destroy_wait_ms),
         keys_max: policy.keys_max,
         keys: policy.keys,
+        objects_max: policy.objects_max,
+        objects: policy.objects,
     }
 }

@@ -10,6 +10,7 @@ mod cluster;
 mod growth;
 mod health;
 mod key_lifecycle;
+mod objects;
 mod pipeline;
 mod search;
 mod signing_keys;

@@ -1,0 +1,162 @@
+//! Destroyed objects can be restored for a while; tenants have quotas of objects, and keep their clients apart.
+
+use super::algorithms::{call, outcome};
+use super::*;
+use claviger_core::feature_level::FeatureLevel;
+use claviger_core::policy::Operation;
+use claviger_core::record::{RecordKey, View};
+use claviger_proto::v1::objects_client::ObjectsClient;
+
+const ACME: &str = "tenants/acme";
+const WAIT: Duration = Duration::from_secs(60);
+
+async fn node_at(feature_level: FeatureLevel) -> TestNode {
+    let node =
+        TestNode::found_with(|config| NodeConfig { feature_level, period_min: Duration::from_secs(10), ..config })
+            .await;
+    let key = format!("{ACME}/objects/*");
+    node.grant(v1::KeyGrant {
+        key,
+        create_objects: true,
+        export_objects: true,
+        destroy_objects: true,
+        ..Default::default()
+    })
+    .await;
+    call!(
+        node.admin,
+        KeysClient
+            .update_tenant(UpdateTenantRequest { name: ACME.into(), destroy_scheduled_duration: WAIT.try_into().ok() })
+    )
+    .unwrap();
+    node
+}
+
+impl TestNode {
+    async fn register(&self, name: &str) -> Result<String, Status> {
+        let object = Some(v1::Object {
+            kind: v1::ObjectKind::SecretData.into(),
+            names: vec![name.into()],
+            ..Default::default()
+        });
+        let made = call!(
+            self.app,
+            ObjectsClient.register_object(RegisterObjectRequest {
+                parent: ACME.into(),
+                object: object,
+                material: "secret".into()
+            })
+        );
+        Ok(made?.object.unwrap().name)
+    }
+
+    async fn destroy_object(&self, path: &str) {
+        call!(self.app, ObjectsClient.destroy_object(DestroyObjectRequest { name: path.into() })).unwrap();
+    }
+
+    async fn restore_object(&self, path: &str) -> Result<Vec<String>, Status> {
+        Ok(call!(self.admin, ObjectsClient.restore_object(RestoreObjectRequest { name: path.into() }))?
+            .object
+            .unwrap()
+            .names)
+    }
+
+    async fn export_object(&self, path: &str) -> Result<v1::ExportObjectResponse, Status> {
+        let req = v1::ExportObjectRequest { name: path.into() };
+        Ok(ObjectsClient::new(self.node.routes()).export_object(self.app.asks(req)).await?.into_inner())
+    }
+
+    fn has_material(&self, path: &str) -> bool {
+        let place = self.node.service().seal.opened().unwrap().keyring.object_material_record(&path.parse().unwrap());
+        self.node.ledger().view().record(&place).is_some()
+    }
+}
+
+#[test]
+fn an_administrator_restores_a_destroyed_object_until_the_wait_is_over() {
+    simulate(async {
+        let node = node_at(FeatureLevel::SUPPORTED).await;
+        let first = node.register("master").await.unwrap();
+        node.destroy_object(&first).await;
+        assert_eq!(outcome(&node.export_object(&first).await), "not_found");
+        let by_client = call!(node.app, ObjectsClient.restore_object(RestoreObjectRequest { name: first.clone() }));
+        assert_eq!(by_client.unwrap_err().code(), tonic::Code::PermissionDenied);
+        runtime::sleep(WAIT - Duration::from_secs(2)).await;
+        assert_eq!(node.restore_object(&first).await.unwrap(), ["master"]);
+        runtime::sleep(WAIT).await;
+        assert_eq!(node.export_object(&first).await.unwrap().material, "secret");
+
+        node.destroy_object(&first).await;
+        let second = node.register("master").await.unwrap();
+        assert!(node.restore_object(&first).await.unwrap().is_empty(), "the name is taken");
+
+        node.destroy_object(&second).await;
+        let listed = call!(
+            node.admin,
+            ObjectsClient.list_restorable_objects(ListRestorableObjectsRequest { parent: ACME.into() })
+        );
+        assert_eq!(
+            listed.unwrap().objects.into_iter().map(|one| one.object.unwrap().name).collect::<Vec<_>>(),
+            [second.as_str()]
+        );
+        runtime::sleep(WAIT + Duration::from_secs(11)).await;
+        assert_eq!(outcome(&node.restore_object(&second).await), "bad_request");
+        assert_eq!([node.has_material(&first), node.has_material(&second)], [true, false]);
+        assert!(node.node.ledger().view().record(&RecordKey::last_destruction()).is_some());
+    });
+}
+
+#[test]
+fn below_level_7_the_material_is_deleted_at_once() {
+    simulate(async {
+        let node = node_at(FeatureLevel(6)).await;
+        let path = node.register("master").await.unwrap();
+        node.destroy_object(&path).await;
+        assert!(!node.has_material(&path));
+    });
+}
+
+#[test]
+fn refuses_objects_above_the_quota() {
+    simulate(async {
+        let node = node_at(FeatureLevel::SUPPORTED).await;
+        let set = async |most| {
+            outcome(&call!(
+                node.admin,
+                ObjectsClient.set_object_quota(SetObjectQuotaRequest { parent: ACME.into(), objects_max: most })
+            ))
+        };
+        let (first, _) = (node.register("a").await.unwrap(), node.register("b").await.unwrap());
+        assert_eq!([set(1).await, set(2).await, outcome(&node.register("c").await)], ["objects_max", "ok", "too_many"]);
+        node.destroy_object(&first).await;
+        node.register("c").await.unwrap();
+        node.restore_object(&first).await.unwrap();
+        assert_eq!(
+            [outcome(&node.register("d").await), set(0).await, outcome(&node.register("d").await)],
+            ["too_many", "ok", "ok"]
+        );
+    });
+}
+
+#[test]
+fn refuses_a_user_name_that_is_another_tenant() {
+    simulate(async {
+        let node = node_at(FeatureLevel::SUPPORTED).await;
+        call!(node.admin, KeysClient.create_key(CreateKeyRequest { name: "tenants/staging/keys/k".into() })).unwrap();
+        let service = node.node.service();
+        let ctx = service.ctx(Some(&node.app.der), Operation::DestroyObject);
+        for (named, tenant) in [
+            (None, true),
+            (Some("acme"), true),
+            (Some("Ceph admin"), true),
+            (Some("nobody"), true),
+            (Some("staging"), false),
+        ] {
+            assert_eq!(
+                service.object_tenant(&ctx, named).await.ok(),
+                tenant.then(|| "acme".parse().unwrap()),
+                "{named:?}"
+            );
+        }
+    });
+}
