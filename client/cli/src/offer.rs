@@ -85,7 +85,7 @@ pub fn trusted(begun: v1::BeginUnsealResponse, lineage: Option<&Lineage>, now: U
         ..ceremony
     };
     let founders = chain.signed_genesis().map(|founding| founding.genesis.custodians.clone()).unwrap_or_default();
-    Ok(Trusted { key: signed.key, ceremony, begins, rehearsal, founders, stand })
+    Ok(Trusted { key: signed.key, ceremony, begins, rehearsal, founders, stand: stand.of_rehearsal(rehearsal) })
 }
 
 fn stamp(at: UnixMs) -> prost_types::Timestamp {

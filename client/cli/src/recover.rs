@@ -275,9 +275,18 @@ fn shown(mandate: &RecoveryGrant, chain: &ConfigChain, recovery: &v1::Recovery) 
             listed(nodes)
         ),
     };
+    let asked = |one: &v1::MemberAnswer| {
+        format!("\nasked       node {} at {}: {}", one.node, one.address.escape_debug(), one.answer.escape_debug())
+    };
+    let asked: String = recovery.answers.iter().map(asked).collect();
+    let answers: Vec<Value> = recovery
+        .answers
+        .iter()
+        .map(|one| json!({ "node": one.node, "address": one.address, "answer": one.answer }))
+        .collect();
     let text = format!(
         "{purpose}mandate     {}\ncluster     {cluster}, {region}\nlineage     {}\n            read aloud {}\nasked by    {}\ngeneration  {}\ncontinues   node {} {beside}, disk {}\n\
-         data        {state}\nleave       {left}\nuntil       {}{unasked}",
+         data        {state}\nleave       {left}\nuntil       {}{asked}{unasked}",
         mandate.digest(),
         mandate.lineage,
         read_aloud(&mandate.lineage),
@@ -291,7 +300,7 @@ fn shown(mandate: &RecoveryGrant, chain: &ConfigChain, recovery: &v1::Recovery) 
         "digest": mandate.digest().to_string(), "lineage": mandate.lineage.to_string(), "opener": mandate.opener.to_string(), "cluster": cluster, "region": region,
         "generation": mandate.generation, "node": survivor.node.0, "disk": survivor.disk.to_string(), "ground": ground,
         "leave": leave, "stay": stay, "unasked": recovery.unasked, "expires_ms": mandate.expires.0, "rehearsal": mandate.is_rehearsal(),
-        "revision": recovery.revision, "missing_entries": recovery.missing_entries,
+        "revision": recovery.revision, "missing_entries": recovery.missing_entries, "answers": answers,
     });
     Ok(Shown { json, text })
 }

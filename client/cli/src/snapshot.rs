@@ -148,7 +148,8 @@ async fn restore(ask: &Restore, settings: &Settings) -> Result<Report, Failure> 
     });
     let text = format!(
         "{endpoint} holds the snapshot\nlineage     {lineage}\ngeneration  {}\nrevision    {}\nimage       {image}\n\
-         next: claviger operator recover --addr {endpoint}",
+         next, to rehearse:              claviger operator recover --addr {endpoint} --rehearsal\n\
+         or, to replace a lost cluster:  claviger operator recover --addr {endpoint}",
         answer.generation, answer.revision,
     );
     Ok(Report::new(json, text))

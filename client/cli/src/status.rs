@@ -118,6 +118,12 @@ impl Status {
                 "NO MAJORITY: {lost} of {voters} nodes cannot be reached. Nothing is encrypted or decrypted.\n\n"
             );
         }
+        for said in self.answers().filter(|said| said.rehearsal) {
+            text += &format!(
+                "REHEARSAL: node {} holds a restored copy, and takes no changes. It is not the real cluster.\n\n",
+                said.node
+            );
+        }
         text += &self.sealed_elsewhere();
         if let Some(first) = self.answers().next() {
             let opens = if first.shares == 0 {
@@ -340,7 +346,7 @@ fn seal_json(s: &v1::GetSealStatusResponse) -> Value {
         "generation": s.generation, "seal_epoch": s.seal_epoch, "threshold": s.threshold, "shares": s.shares,
         "share_epoch": s.share_epoch,
         "slot_kind": s.slot_kind, "ceremony": s.ceremony.as_ref().map(ceremony_json), "version": s.version, "waits_for": s.waits_for,
-        "hsm": s.hsm, "stays_sealed": s.stays_sealed, "commit": s.commit,
+        "hsm": s.hsm, "stays_sealed": s.stays_sealed, "commit": s.commit, "rehearsal": s.rehearsal,
     })
 }
 

@@ -11,7 +11,7 @@ use claviger_core::time::UnixMs;
 use claviger_env::{
     clock::Clock,
     disk::BoxFuture,
-    network::{Answer, CallFailed, FRAME_BYTES_MAX, Frame, Network, PEER_CALL_MS_MAX, PeerCertificate},
+    network::{Answer, CallFailed, FRAME_BYTES_MAX, Frame, Network, PEER_CALL_MS_MAX, PeerCertificate, PortState},
 };
 use claviger_proto::peer::v1::{Ask, Reply, reply::Result as WireResult};
 use futures_util::{
@@ -32,7 +32,7 @@ use std::{
 use tokio::{
     net::TcpStream,
     sync::{mpsc, oneshot},
-    time::{Instant, MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval, timeout_at},
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
@@ -93,6 +93,26 @@ impl Network for PeerNetwork {
                 wire.ask(frame, deadline).await
             };
             tokio::time::timeout(deadline, call).await.unwrap_or(Err(CallFailed::Late))
+        })
+    }
+
+    fn probe(&self, to: &str, deadline: Duration) -> BoxFuture<'static, PortState> {
+        let (connector, to, until) =
+            (TlsConnector::from(self.0.tls.now().dial.clone()), to.to_owned(), Instant::now() + deadline);
+        Box::pin(async move {
+            let stream = match timeout_at(until, TcpStream::connect(to)).await {
+                Ok(Ok(stream)) => stream,
+                Ok(Err(e)) if e.kind() == io::ErrorKind::ConnectionRefused => return PortState::NoListener,
+                Ok(Err(_)) | Err(_) => return PortState::Silent,
+            };
+            let Ok(address) = stream.peer_addr() else { return PortState::NoTls };
+            let Ok(shaken) = timeout_at(until, connector.connect(ServerName::from(address.ip()), stream)).await else {
+                return PortState::NoTls;
+            };
+            match shaken.as_ref().map_err(|e| e.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>())) {
+                Err(None | Some(rustls::Error::InvalidMessage(_))) => PortState::NoTls,
+                Ok(_) | Err(Some(_)) => PortState::Tls,
+            }
         })
     }
 }

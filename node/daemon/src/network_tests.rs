@@ -248,6 +248,14 @@ async fn refuses_a_peer_of_another_authority_at_both_ends() {
     assert_eq!(ask(&network_of_one, bad, "hello", 5_000).await, Err(CallFailed::Unreachable));
     assert_eq!(ask(&network(&stranger), good, "hello", 5_000).await, Err(CallFailed::Unreachable));
     assert_eq!(ask(&network_of_one, good, "hello", 5_000).await.unwrap(), "1: hello");
+
+    let probe = |at: std::net::SocketAddr, ms| network_of_one.probe(&at.to_string(), Duration::from_millis(ms));
+    assert_eq!([probe(bad, 5_000).await, probe(good, 5_000).await], [PortState::Tls; 2]);
+    let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = mute.local_addr().unwrap();
+    assert_eq!(probe(at, 200).await, PortState::NoTls);
+    drop(mute);
+    assert_eq!(probe(at, 5_000).await, PortState::NoListener);
 }
 
 #[tokio::test]

@@ -99,6 +99,24 @@ pub struct Answer {
 pub trait Network: Send + Sync + 'static {
     /// Calls `to`, an address from the configuration or from a handshake, and waits at most `deadline`.
     fn call(&self, to: &str, frame: Frame, deadline: Duration) -> BoxFuture<'static, Result<Answer, CallFailed>>;
+
+    /// Finds out what listens at `to`, without trusting it, within `deadline`.
+    fn probe(&self, _to: &str, _deadline: Duration) -> BoxFuture<'static, PortState> {
+        Box::pin(std::future::ready(PortState::Silent))
+    }
+}
+
+/// What is at an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortState {
+    /// The name has no address, there is no route, or packets vanish.
+    Silent,
+    /// The host refuses the connection.
+    NoListener,
+    /// The connection is accepted, but no TLS follows.
+    NoTls,
+    /// Something speaks TLS, even if it refuses the handshake.
+    Tls,
 }
 
 /// Handles frames from other nodes.

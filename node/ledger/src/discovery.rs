@@ -51,6 +51,8 @@ pub(crate) struct Discovery {
     pub looking_back: tokio::sync::Mutex<()>,
     /// Held while this node asks a node that it does not know yet: one at a time.
     pub asking_back: tokio::sync::Mutex<()>,
+    /// What the last check before a recovery found.
+    pub member_answers: parking_lot::Mutex<Vec<crate::MemberAnswer>>,
 }
 
 /// A cluster that this node does not belong to yet, and the addresses of its members.

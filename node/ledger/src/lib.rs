@@ -41,7 +41,7 @@ pub use ledger::{Ledger, Met};
 pub use machine::LedgerView;
 pub use metrics::LedgerMetrics;
 pub use raft::restore::{RestoreFailed, Restored, Restoring};
-pub use recovery_blocker::RecoveryBlocker;
+pub use recovery_blocker::{MemberAnswer, MemberFound, RecoveryBlocker};
 pub use rolled_back::{Forgotten, RolledBack};
 pub use snapshot_export::SnapshotExport;
 pub(crate) use types::Halt;

@@ -13,7 +13,7 @@ use claviger_core::member_list::{Genesis, Member, MemberList, PRESENT_MAX, Role}
 use claviger_core::mutation;
 use claviger_core::name::{DiskId, Lineage, NodeId, Segment, VerifyingKey};
 use claviger_core::txn::SignedBatch;
-use claviger_env::network::{CallFailed, FRAME_BYTES_MAX, Frame, FrameKind, Network, PeerCertificate};
+use claviger_env::network::{CallFailed, FRAME_BYTES_MAX, Frame, FrameKind, Network, PeerCertificate, PortState};
 use claviger_env::runtime;
 use claviger_proto::peer::v1 as pb;
 use parking_lot::RwLock;
@@ -224,6 +224,10 @@ impl Peers {
         let mut places = Vec::from_iter(self.address(node));
         places.extend(self.addresses.get(&node).filter(|address| !places.contains(address)).cloned());
         places
+    }
+
+    pub async fn probe(&self, address: &str, deadline: Duration) -> PortState {
+        self.network.probe(address, deadline).await
     }
 
     /// Stores the location that a node reports. `None` removes it.

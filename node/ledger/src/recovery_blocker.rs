@@ -9,9 +9,9 @@ use claviger_core::custody::recovery_grant::{Ground, RecoveryGrant};
 use claviger_core::member_list::{MemberList, Role};
 use claviger_core::name::{Lineage, NodeId, VerifyingKey};
 use claviger_core::snapshot::LogPlace;
-use claviger_env::network::{FrameKind, PeerCertificate};
+use claviger_env::network::{CallFailed, FrameKind, PeerCertificate, PortState};
 use claviger_proto::peer::v1 as pb;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -40,6 +40,26 @@ pub enum RecoveryBlocker {
     Led(NodeId),
     /// That node would stay in the cluster, and knows configs of the chain that this node lacks.
     Ahead(NodeId),
+    /// Something speaks TLS at the address of that member, but cannot be asked. It may be the member, with another authority or an
+    /// expired certificate on either side.
+    Unasked(NodeId),
+}
+
+/// What was found at the address of a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberAnswer {
+    pub node: NodeId,
+    pub address: String,
+    pub found: MemberFound,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberFound {
+    /// This node of the cluster answers.
+    Node(NodeId),
+    /// A node answers that is empty, or of another cluster.
+    Stranger,
+    NoAnswer(PortState),
 }
 
 /// A node's answer about the state of the cluster.
@@ -84,13 +104,37 @@ impl Discovery {
         stay: &BTreeSet<NodeId>,
     ) -> Option<RecoveryBlocker> {
         let (lineage, before) = (chain.lineage()?, self.said(own));
-        let everybody = self.peers.anybody().into_iter().flat_map(|node| self.peers.places(node));
-        let said = join_all(everybody.map(|address| self.look_at(address, lineage))).await;
+        let everybody = self
+            .peers
+            .anybody()
+            .into_iter()
+            .flat_map(|node| self.peers.places(node).into_iter().map(move |at| (node, at)));
+        let (said, mut answers): (Vec<_>, Vec<_>) =
+            join_all(everybody.map(|place| self.examine(place, lineage))).await.into_iter().unzip();
+        let present = chain.roster()?.present();
+        answers.retain(|answer| present.contains(&answer.node));
+        let unasked = answers
+            .iter()
+            .find(|answer| answer.found == MemberFound::NoAnswer(PortState::Tls))
+            .map(|answer| answer.node);
+        *self.member_answers.lock() = answers;
         let alone = self.peers.recovery_grant().map(|signed| &signed.mandate);
         let (generation, length) = (chain.generation(), chain.length());
         let (node, own) = (self.peers.node(), [before, self.said(own)]);
         let asking = Asking { node, own, generation, length, end, roster: chain.roster()?, alone, stay };
+        // Once custodians have signed, another program at an old address must not keep the cluster down.
         judge(&asking, said.into_iter().flatten().collect())
+            .or(unasked.filter(|_| alone.is_none()).map(RecoveryBlocker::Unasked))
+    }
+
+    async fn examine(&self, (node, address): (NodeId, String), lineage: Lineage) -> (Option<Said>, MemberAnswer) {
+        let (said, port) = join(self.look_at(&address, lineage), self.peers.probe(&address, ANSWER_WAIT)).await;
+        let found = match &said {
+            Ok(said) => MemberFound::Node(said.from.claims),
+            Err(CallFailed::Refused(_)) => MemberFound::Stranger,
+            Err(CallFailed::Unreachable | CallFailed::Late) => MemberFound::NoAnswer(port),
+        };
+        (said.ok(), MemberAnswer { node, address, found })
     }
 
     /// A reachable node of this cluster, if there is one. In that case no restore can be rehearsed.
@@ -102,7 +146,7 @@ impl Discovery {
 
     /// The node of this cluster that answers at `address`. The request tells it nothing about this node.
     pub async fn living_at(&self, address: String, lineage: Lineage) -> Option<PeerCertificate> {
-        self.look_at(address, lineage).await.map(|said| said.from)
+        self.look_at(&address, lineage).await.ok().map(|said| said.from)
     }
 
     /// This node's own answer to the question that it asks others. `own`: its identity key.
@@ -113,12 +157,12 @@ impl Discovery {
         Said { from, generation: chain.generation(), mandated, length: chain.length(), log_end, held, leader }
     }
 
-    async fn look_at(&self, address: String, lineage: Lineage) -> Option<Said> {
+    async fn look_at(&self, address: &str, lineage: Lineage) -> Result<Said, CallFailed> {
         // With `u64::MAX`, the other node sends no configs, as if this node had them all.
         let request = pb::AcquaintRequest { lineage: lineage.0.to_vec().into(), links: u64::MAX, ..Default::default() };
         let answer: Result<(_, pb::AcquaintReply), _> =
-            self.peers.call_plain(&address, FrameKind::Discovery, &request, ANSWER_WAIT).await;
-        let (from, reply) = answer.ok()?;
+            self.peers.call_plain(address, FrameKind::Discovery, &request, ANSWER_WAIT).await;
+        let (from, reply) = answer?;
         let log_end =
             LogPlace { term: reply.last_log_term, leader: reply.last_log_leader, index: reply.last_log_index };
         let pb::AcquaintReply { generation, mandated, length, leader, leader_ms_ago, committed_index, .. } = reply;
@@ -126,7 +170,7 @@ impl Discovery {
             self.leaders.learn(committed_index);
         }
         let (held, leader) = (self.log.holds_entry(&id_of(&log_end)), lately((leader, leader_ms_ago)));
-        Some(Said { from, generation, mandated, length, log_end, held, leader })
+        Ok(Said { from, generation, mandated, length, log_end, held, leader })
     }
 }
 

@@ -22,7 +22,7 @@ use claviger_core::secret::Secret32;
 use claviger_core::time::UnixMs;
 use claviger_env::clock::Clock;
 use claviger_env::disk::BoxFuture;
-use claviger_env::network::{Answer, CallFailed, Frame, FrameKind, Listener, Network, PeerCertificate};
+use claviger_env::network::{Answer, CallFailed, Frame, FrameKind, Listener, Network, PeerCertificate, PortState};
 use claviger_env::runtime::{self, Context};
 use claviger_env::stand_ins::{Counted, SoftHsm};
 use parking_lot::Mutex;
@@ -82,6 +82,8 @@ pub(crate) struct Hub {
     listening: Mutex<BTreeMap<u64, Hears>>,
     cut: Mutex<BTreeSet<u64>>,
     pub(crate) deaf: Mutex<BTreeSet<u64>>,
+    /// Nodes that speak TLS, also while they are cut off.
+    pub(crate) handshakes: Mutex<BTreeSet<u64>>,
 }
 
 struct Wire(Arc<Hub>, u64);
@@ -102,6 +104,11 @@ impl Network for Wire {
             let body = heard.await.map_err(|_| CallFailed::Unreachable)?;
             Ok(Answer { from: certificate(to), body: body.map_err(CallFailed::Refused)? })
         })
+    }
+
+    fn probe(&self, to: &str, _: Duration) -> BoxFuture<'static, PortState> {
+        let speaks = self.0.handshakes.lock().contains(&to.parse().unwrap());
+        Box::pin(std::future::ready(if speaks { PortState::Tls } else { PortState::NoListener }))
     }
 }
 

@@ -1,13 +1,13 @@
 //! Which cluster a node belongs to, and its other members: init, join, restore, recovery mode.
 
 use super::{Ledger, Parts};
-use crate::RecoveryBlocker;
 use crate::discovery::Discovered;
 use crate::machine::lineage_of;
 use crate::raft::restore::{RestoreFailed, Restoring};
 use crate::raft::snapshot::place_of;
 use crate::recovery;
 use crate::types::{Fatal, InitializeFailed, PinRefused, Proof};
+use crate::{MemberAnswer, RecoveryBlocker};
 use claviger_core::address::Announcement;
 use claviger_core::config_chain::ConfigChain;
 use claviger_core::custody::recovery_grant::SignedRecoveryGrant;
@@ -195,6 +195,11 @@ impl Ledger {
         stay: &BTreeSet<NodeId>,
     ) -> Option<RecoveryBlocker> {
         self.0.discovery.recovery_blocker(chain, own, end, stay).await
+    }
+
+    /// What the last [`Ledger::recovery_blocker`] found at the addresses of the members.
+    pub fn member_answers(&self) -> Vec<MemberAnswer> {
+        self.0.discovery.member_answers.lock().clone()
     }
 
     /// Number of committed log entries that this node lacks, as reported by leaders and by members that heard one. There may be

@@ -144,6 +144,7 @@ impl Parts {
             halt: halt.clone(),
             looking_back: tokio::sync::Mutex::default(),
             asking_back: tokio::sync::Mutex::default(),
+            member_answers: Mutex::default(),
         });
         let (ear_peers, ear_raft, ear_barrier) = (peers.clone(), raft.clone(), read_index.clone());
         let handler = PeerHandler {

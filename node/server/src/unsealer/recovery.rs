@@ -26,7 +26,9 @@ use claviger_core::snapshot::{LogPlace, SnapshotHeader};
 use claviger_core::time::UnixMs;
 use claviger_core::txn::{Batch, Outcome};
 use claviger_env::{entropy, runtime};
-use claviger_ledger::{LEADER_SILENCE, Proof, RecoveryBlocker, RestoreFailed, Restored, Restoring};
+use claviger_ledger::{
+    LEADER_SILENCE, Ledger, MemberAnswer, Proof, RecoveryBlocker, RestoreFailed, Restored, Restoring,
+};
 use claviger_proto::peer::v1 as peer;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt};
@@ -42,6 +44,8 @@ const ALL_BEHIND: &str = "another node has told the remaining nodes of changes t
 /// For a node that leads, or had a leader a moment ago.
 const LED: &str = "still has a leader, or has just started; try again in ten seconds: if it leads itself then, recover \
                    that node; if it follows another leader, the cluster is not lost";
+const UNASKED: &str = "may still run: something speaks TLS at its address, but does not talk to this node. Give this node a peer \
+                       certificate and an authority that the members accept; or, if that is no member, switch it off or block the address";
 /// For a node that should stay.
 const SILENT: &str = "does not answer: start it, or leave it out of --with";
 /// For a cluster whose voters still have a majority.
@@ -105,6 +109,8 @@ pub struct Recovery {
     pub unasked: BTreeSet<NodeId>,
     /// How recent the node's data is, if it recovers from its own disk.
     pub reach: Option<Reach>,
+    /// What the node last found at the addresses of the other members.
+    pub answers: Vec<MemberAnswer>,
 }
 
 /// The state of a recovery grant that this node has requested.
@@ -117,9 +123,17 @@ pub(crate) struct PendingRecovery {
 }
 
 impl PendingRecovery {
-    fn shown(&self) -> Recovery {
+    fn shown(&self, ledger: &Ledger) -> Recovery {
         let (gathering, proof, snapshot) = (self.gathering.clone(), self.proof.clone(), self.snapshot.clone());
-        Recovery { gathering, given: false, proof, snapshot, unasked: self.unasked.clone(), reach: self.reach }
+        Recovery {
+            gathering,
+            given: false,
+            proof,
+            snapshot,
+            unasked: self.unasked.clone(),
+            reach: self.reach,
+            answers: ledger.member_answers(),
+        }
     }
 }
 
@@ -197,7 +211,7 @@ impl Unsealer {
                 reach,
             });
         }
-        Ok(asked.as_ref().map(PendingRecovery::shown).ok_or(InvalidRequest::NoCeremony)?)
+        Ok(asked.as_ref().map(|asked| asked.shown(&self.service.ledger)).ok_or(InvalidRequest::NoCeremony)?)
     }
 
     /// Refuses nodes that cannot stay.
@@ -246,7 +260,12 @@ impl Unsealer {
     pub async fn get_recovery(&self, ctx: &RequestContext, (): ()) -> Result<Recovery, Error> {
         let (caller, view, opened) = (ctx.caller()?, self.service.ledger.view(), self.service.seal.opened().ok());
         let _leave = self.service.authorizer.authorise::<GetRecovery>(caller, Cluster, &view, opened.as_deref())?;
-        Ok(self.recovery.lock().as_ref().map(PendingRecovery::shown).ok_or(InvalidRequest::NoCeremony)?)
+        Ok(self
+            .recovery
+            .lock()
+            .as_ref()
+            .map(|asked| asked.shown(&self.service.ledger))
+            .ok_or(InvalidRequest::NoCeremony)?)
     }
 
     /// Records a custodian's signature. With the last one, the grant is stored on this node's disk, and the process ends.
@@ -317,7 +336,7 @@ impl Unsealer {
         let asked = asked.ok_or(InvalidRequest::NoCeremony)?;
         let whole = asked.gathering.consent(now, bearer, req.consent);
         let whole = whole.map_err(|why: ShareRefused| why)?.cloned();
-        Ok((Recovery { given: whole.is_some(), ..asked.shown() }, whole))
+        Ok((Recovery { given: whole.is_some(), ..asked.shown(&self.service.ledger) }, whole))
     }
 
     /// The state to recover from: a restored snapshot, otherwise this node's disk, if most voters are lost and no other survivor has more.
@@ -374,6 +393,7 @@ impl Unsealer {
             }
             RecoveryBlocker::Silent(node) => (SILENT, node),
             RecoveryBlocker::Unnamed(node) => ("still answers: name it after --with, too, or switch it off", node),
+            RecoveryBlocker::Unasked(node) => (UNASKED, node),
             RecoveryBlocker::Led(node) => (LED, node),
             RecoveryBlocker::Ahead(node) => ("has heard of changes that this node does not have: start it again", node),
         };

@@ -35,6 +35,8 @@ pub struct SealStatus {
     pub hsm_up: Option<bool>,
     /// Why the node does not open on its own.
     pub stays_sealed: String,
+    /// True if the node only rehearses a restore.
+    pub rehearsal: bool,
     pub version: &'static str,
     pub commit: &'static str,
 }
@@ -64,6 +66,7 @@ impl Unsealer {
             ceremony: self.hosted_progress().filter(|_| sees),
             hsm_up: self.auto_unseal.hsm_up(),
             stays_sealed: if opened.is_some() { String::new() } else { self.auto_unseal.said() },
+            rehearsal: self.service.ledger.is_rehearsal(),
             version: self.service.config.version,
             commit: self.service.config.commit,
         })

@@ -18,7 +18,9 @@ use claviger_core::member_list::{CustodianKeys, HOLDERS_MAX, Holder, PRESENT_MAX
 use claviger_core::name::{CeremonyId, Digest, Identity, NodeId, Signature, VerifyingKey};
 use claviger_core::policy::SealView;
 use claviger_core::time::UnixMs;
+use claviger_env::network::PortState;
 use claviger_ledger::Status;
+use claviger_ledger::{MemberAnswer, MemberFound};
 use claviger_proto::v1;
 
 /// Longest encrypted share. Its payload has some hundred bytes.
@@ -44,6 +46,7 @@ pub(in crate::api) fn get_seal_status_done(status: SealStatus) -> v1::GetSealSta
         ceremony: status.ceremony.map(ceremony_out),
         version: status.version.into(),
         commit: status.commit.into(),
+        rehearsal: status.rehearsal,
         waits_for: waits_for(&status.own).into(),
         share_epoch: status.share_epoch,
         held: status.held.map(|Holder { index, digest, .. }| v1::HeldShare {
@@ -200,7 +203,25 @@ fn recovery_out(recovery: &Recovery) -> v1::Recovery {
         revision: recovery.reach.map_or(0, |reach| reach.revision),
         time: recovery.reach.map(|reach| timestamp(reach.time)),
         missing_entries: recovery.reach.map_or(0, |reach| reach.missing_entries),
+        answers: recovery.answers.iter().map(member_answer_out).collect(),
     }
+}
+
+fn member_answer_out(member: &MemberAnswer) -> v1::MemberAnswer {
+    let answer = match member.found {
+        MemberFound::Node(node) if node == member.node => "runs".to_owned(),
+        MemberFound::Node(other) => format!("node {other} answers there"),
+        MemberFound::Stranger => "a node answers there that is empty, or of another cluster".to_owned(),
+        MemberFound::NoAnswer(PortState::Silent) => {
+            "no answer: the host is off, or cannot be reached from this node".to_owned()
+        }
+        MemberFound::NoAnswer(PortState::NoListener) => "the host is there, and refuses the connection".to_owned(),
+        MemberFound::NoAnswer(PortState::NoTls) => {
+            "accepts the connection, but speaks no TLS: a proxy, or a node that hangs".to_owned()
+        }
+        MemberFound::NoAnswer(PortState::Tls) => "speaks TLS, but does not talk to this node".to_owned(),
+    };
+    v1::MemberAnswer { node: member.node.0, address: member.address.clone(), answer }
 }
 
 pub(in crate::api) fn get_ceremony(req: v1::GetCeremonyRequest) -> Parsed<CeremonyId> {

@@ -284,6 +284,19 @@ async fn with_a_copy() -> TestCluster {
 }
 
 #[test]
+fn refuses_a_restore_beside_a_member_that_refuses_the_handshake() {
+    simulate(async {
+        let cluster = with_a_copy().await;
+        cluster.cut(&[9]);
+        cluster.hub.handshakes.lock().insert(2);
+        assert!(wanted(cluster.begins(9).await).contains("speaks TLS at its address"));
+        cluster.hub.handshakes.lock().clear();
+        let answers = cluster.begins(9).await.unwrap().answers;
+        assert_eq!(answers.iter().map(|answer| answer.node.0).collect::<Vec<_>>(), [1, 2, 3]);
+    });
+}
+
+#[test]
 fn refuses_to_rehearse_a_restore_where_the_cluster_can_be_reached() {
     simulate(async {
         let cluster = with_a_copy().await;
