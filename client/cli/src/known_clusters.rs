@@ -73,6 +73,11 @@ impl KnownCluster {
                  use them, add --rolled-back",
             ));
         }
+        if let Some(generation) = begins.filter(|_| !self.rehearsal)
+            && self.signed(identity)?.is_none_or(|(signed, _)| signed < generation)
+        {
+            self.note_mandate(identity, generation, None);
+        }
         if begins.is_some() || self.rehearsal {
             return Ok(());
         }
@@ -90,11 +95,12 @@ impl KnownCluster {
         Ok(())
     }
 
-    /// Notes that the custodian signs a mandate for this generation. The nodes that it leaves out must then stay sealed: open, they
+    /// Notes that the custodian signs this mandate, or opens the node that has one. The nodes that it leaves out must then stay sealed: open, they
     /// would be a second cluster, in which keys work that the first has disabled.
-    pub fn note_mandate(&self, identity: &Path, generation: u64) {
+    pub fn note_mandate(&self, identity: &Path, generation: u64, signed: Option<&Digest>) {
+        let text = format!("{generation} {}\n", signed.map(Digest::to_string).unwrap_or_default());
         let place = self.place(identity).with_extension("signed");
-        if let Err(why) = files::replace(&place, format!("{generation}\n").as_bytes(), Readers::Anyone) {
+        if let Err(why) = files::replace(&place, text.as_bytes(), Readers::Anyone) {
             warn(&format!(
                 "your signature could not be noted, so nothing keeps you from opening the nodes that leave: {}",
                 why.message
@@ -102,28 +108,39 @@ impl KnownCluster {
         }
     }
 
-    /// Refuses a generation that the custodian has signed away. `--rolled-back` counts for one command: afterwards the guard holds again.
-    fn check_mandate(&self, identity: &Path, trust: Trust, begins: Option<u64>) -> Result<(), Failure> {
+    /// The generation that [`KnownCluster::note_mandate`] has noted, and the digest, which may be empty.
+    fn signed(&self, identity: &Path) -> Result<Option<(u64, String)>, Failure> {
         let place = self.place(identity).with_extension("signed");
         if !place.exists() {
-            return Ok(());
+            return Ok(None);
         }
-        let damaged = || at(&place, "is damaged: it should hold the generation of the last mandate that you signed");
-        let signed: u64 = files::text(&place, FILE_BYTES_MAX)?
-            .trim()
-            .parse()
-            .map_err(|_| damaged().next("remove it, and try again"))?;
+        let text = files::text(&place, FILE_BYTES_MAX)?;
+        let mut words = text.split_whitespace();
+        let generation = words.next().and_then(|word| word.parse().ok()).ok_or_else(|| {
+            at(&place, "is damaged: it should hold the generation of the last mandate that you signed")
+                .next("remove it, and try again")
+        })?;
+        Ok(Some((generation, words.next().unwrap_or_default().to_owned())))
+    }
+
+    pub fn has_signed_another(&self, identity: &Path, generation: u64, mandate: &Digest) -> Result<bool, Failure> {
+        Ok(self.signed(identity)?.is_some_and(|(signed, digest)| signed >= generation && digest != mandate.to_string()))
+    }
+
+    /// Refuses a generation that the custodian has signed away. `--rolled-back` counts for one command: afterwards the guard holds again.
+    fn check_mandate(&self, identity: &Path, trust: Trust, begins: Option<u64>) -> Result<(), Failure> {
+        let Some((signed, _)) = self.signed(identity)? else { return Ok(()) };
         if begins.unwrap_or(self.generation) >= signed || self.rehearsal || trust.rolled_back {
             return Ok(());
         }
         let why = format!(
-            "your share was not used: you signed a mandate for generation {signed}, and these nodes are of the older generation {}",
+            "your share was not used: you signed or opened a mandate for generation {signed}, and these nodes are of the older generation {}",
             self.generation
         );
         Err(Failure::new(why).next(format!(
             "ask the operators. To get lost keys out of these nodes while no program reaches them, add --rolled-back. If that \
              mandate was never carried out, remove {}",
-            place.display()
+            self.place(identity).with_extension("signed").display()
         )))
     }
 
@@ -207,14 +224,25 @@ mod tests {
     }
 
     #[test]
+    fn a_custodian_who_only_opens_a_new_generation_remembers_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let (identity, old) = (folder.path().join("alice.custodian"), stand(1, &[1]));
+        old.compare(&identity, TRUST, Some(2)).unwrap();
+        assert!(old.compare(&identity, TRUST, None).is_err());
+        old.note_mandate(&identity, 3, Some(&Digest([1; 32])));
+        let another = |generation, byte| old.has_signed_another(&identity, generation, &Digest([byte; 32])).unwrap();
+        assert_eq!([another(3, 1), another(3, 2), another(4, 2)], [false, true, false]);
+    }
+
+    #[test]
     fn refuses_a_generation_that_the_custodian_has_signed_away() {
         let folder = tempfile::tempdir().unwrap();
         let (identity, old) = (folder.path().join("alice.custodian"), stand(1, &[1]));
         old.compare(&identity, TRUST, None).unwrap();
-        old.note_mandate(&identity, 2);
+        old.note_mandate(&identity, 2, None);
         old.compare(&identity, TRUST, Some(2)).expect("the node that goes on");
         let refused = old.compare(&identity, TRUST, None).unwrap_err();
-        assert!(refused.message.contains("you signed a mandate for generation 2"), "{}", refused.message);
+        assert!(refused.message.contains("you signed or opened a mandate for generation 2"), "{}", refused.message);
         old.compare(&identity, Trust { rolled_back: true }, None).unwrap();
         let refused = old.compare(&identity, TRUST, None).expect_err("the flag counts once");
         std::fs::remove_file(refused.next.unwrap().rsplit_once("remove ").unwrap().1).unwrap();

@@ -120,6 +120,14 @@ pub async fn consent(
         shown.text += BEHIND;
         shown.json["behind"] = json!(true);
     }
+    let stand = proven.stand().filter(|_| !mandate.is_rehearsal());
+    if stand
+        .as_ref()
+        .map_or(Ok(false), |stand| stand.has_signed_another(identity, mandate.generation, &mandate.digest()))?
+    {
+        shown.text += SIGNED_ANOTHER;
+        shown.json["signed_another"] = json!(true);
+    }
     let Some(named) = named else {
         let how = "nothing is signed yet. If all of this is right, and the operator reads out the same digest, give \
                    the command again with --mandate DIGEST";
@@ -129,8 +137,8 @@ pub async fn consent(
     is_meant(&mandate, named)?;
     out.progress(&shown.text)?;
     // Before it is sent: the signature counts even if the answer is lost.
-    if let Some(stand) = proven.stand().filter(|_| !mandate.is_rehearsal()) {
-        stand.note_mandate(identity, mandate.generation);
+    if let Some(stand) = stand {
+        stand.note_mandate(identity, mandate.generation, Some(&mandate.digest()));
     }
     let (digest, consent) = (mandate.digest(), private.agree(&mandate.digest(), &opened));
     let ask = v1::ConsentToRecoveryRequest { mandate: digest.to_bytes().into(), consent: Some(consent) };
@@ -149,6 +157,9 @@ pub async fn consent(
 /// Warns a custodian who has seen a newer state of the cluster than the one that would continue.
 const BEHIND: &str = "\nATTENTION   you have seen a newer state of this cluster: later changes are lost with this, \
                       also revoked rights and disabled keys. Ask the others whether a newer copy is left";
+
+const SIGNED_ANOTHER: &str = "\nATTENTION   you have signed another mandate for this generation. If that one is carried out too, there will be two \
+                              clusters with the same keys. Do not sign before you know that it never will be";
 
 /// The first lines of a recovery grant that is only for a rehearsal.
 const REHEARSAL: &str = "\

@@ -28,6 +28,7 @@ mod peer;
 mod pin;
 mod process_metrics;
 mod protocols;
+mod removal;
 mod scrape;
 mod tls;
 mod traffic;
@@ -72,6 +73,7 @@ pub fn is_for_people(why: &(dyn Error + 'static)) -> bool {
     damaged
         || refused
         || why.is::<FolderGone>()
+        || why.is::<removal::Removed>()
         || why.is::<identity_file::OtherKey>()
         || why.downcast_ref::<Ended>().is_some_and(|ended| ended.for_people)
 }
@@ -159,6 +161,10 @@ pub fn check(file: &Path) -> Done<String> {
         // As text: status 3 is for a node that was started.
         Ok(compared) => compared.map_err(|other| other.to_string())?,
         Err(e) => writeln!(text, "# tls.peers: the key was not compared with that of the data folder: {e}")?,
+    }
+    // Only a warning: a service that checks before each start must get to the start, whose status 3 ends its retries.
+    if let Err(removed) = removal::check(&config.node.data_dir) {
+        writeln!(text, "# node: {removed}")?;
     }
     if let Some(hsm) = &config.hsm {
         // Only a warning, because a node without its HSM still votes. And no login: a service that checks before each

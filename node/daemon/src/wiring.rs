@@ -114,6 +114,7 @@ async fn live(config: Config, home: Option<Home>, ticket: Option<Ticket>, around
     let mut ends = Ends::listen()?;
     // From the start, because a SIGHUP without a handler ends the process.
     let hangup = signal(SignalKind::hangup())?;
+    crate::removal::check(&config.node.data_dir)?;
     let clock = Arc::new(MachineClock);
     let tls = LiveTls::load(&config, clock.clone())?;
     let identity = tls.now().identity;
@@ -156,6 +157,9 @@ async fn live(config: Config, home: Option<Home>, ticket: Option<Ticket>, around
     let status = format!("node {}: callers on {}, peers on {}", config.node.id, addresses[0], addresses[1]);
     notify(&[NotifyState::Ready, NotifyState::Status(&status)]);
     let why = ends.first(&node, disk).await;
+    if why.as_ref().is_err_and(|why| why.downcast_ref::<claviger_server::Ended>().is_some_and(|ended| ended.removed)) {
+        crate::removal::note(&config.node.data_dir);
+    }
     notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
     if why.as_ref().is_err_and(|why| why.is::<FolderGone>()) {
         // No orderly stop: the node could vote meanwhile, and would lose that vote.

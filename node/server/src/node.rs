@@ -340,7 +340,7 @@ impl Node {
     /// Completes with the reason when the node must end on its own, for example after a disk failure.
     pub async fn ended(&self) -> Ended {
         let mut ended = self.ended.clone();
-        let dropped = |_| Ended { why: "the node was dropped".into(), for_people: false };
+        let dropped = |_| Ended { why: "the node was dropped".into(), for_people: false, removed: false };
         ended.until(Clone::clone).await.unwrap_or_else(dropped)
     }
 
@@ -391,6 +391,8 @@ pub struct Ended {
     pub why: String,
     /// True if the node must not restart before an operator has checked it.
     pub for_people: bool,
+    /// True if the node is no member of its cluster any more.
+    pub removed: bool,
 }
 
 impl fmt::Display for Ended {
@@ -403,7 +405,7 @@ impl std::error::Error for Ended {}
 
 impl From<&Fatal> for Ended {
     fn from(why: &Fatal) -> Self {
-        Ended { why: why.to_string(), for_people: why.is_for_people() }
+        Ended { why: why.to_string(), for_people: why.is_for_people(), removed: *why == Fatal::Retired }
     }
 }
 

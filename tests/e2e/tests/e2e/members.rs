@@ -143,6 +143,10 @@ fn a_dead_node_is_replaced_in_one_verb_and_never_listened_to_again() {
         for id in [1, 2, 4] {
             cluster.node_mut(id).unwrap().stop(READY_WITHIN).unwrap();
         }
+        // The removed node remembers, though no member could tell it now.
+        let gone = cluster.node_mut(3).unwrap();
+        gone.start(&folder).unwrap();
+        assert_eq!(gone.wait_end(Duration::from_secs(30)).unwrap().0, 3);
         for id in [1, 2, 4] {
             cluster.restart(id).await.unwrap();
         }

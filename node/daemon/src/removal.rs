@@ -1,0 +1,34 @@
+//! The file `removed` in the data folder: the node has learnt that it left its cluster. Without it, a node that starts where it reaches no
+//! member would not know, and could be opened as a second cluster.
+
+use std::path::{Path, PathBuf};
+use std::{error, fmt, fs};
+
+/// The node must not start.
+#[derive(Debug)]
+pub struct Removed(PathBuf);
+
+impl fmt::Display for Removed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "this node was removed from its cluster: switch it off. If the cluster went on by a mandate, keep this disk: it may hold \
+             changes that no other node has. To get those out where no program reaches it (runbook region-lost), delete {}",
+            self.0.display()
+        )
+    }
+}
+
+impl error::Error for Removed {}
+
+pub fn check(data_dir: &Path) -> Result<(), Removed> {
+    let path = data_dir.join("removed");
+    if path.exists() { Err(Removed(path)) } else { Ok(()) }
+}
+
+pub fn note(data_dir: &Path) {
+    let path = data_dir.join("removed");
+    if let Err(e) = fs::File::create(&path).and_then(|_| fs::File::open(data_dir)?.sync_all()) {
+        tracing::warn!(file = %path.display(), error = %e, "cannot note the removal: do not start this node again");
+    }
+}
