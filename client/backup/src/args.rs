@@ -12,7 +12,8 @@ const DAY: Duration = Duration::from_secs(86_400);
 const AFTER: &str = "\
 A destination is a folder, or a bucket: s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, az://CONTAINER/FOLDER. Its settings and \
 credentials come from the environment, as AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; \
-GOOGLE_APPLICATION_CREDENTIALS; AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY. Backups are ciphertext: as many \
+GOOGLE_APPLICATION_CREDENTIALS; AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY. Another S3 service needs \
+AWS_ENDPOINT_URL; with http:// also AWS_ALLOW_HTTP=true, with a private authority SSL_CERT_FILE. Backups are ciphertext: as many \
 custodians as the threshold says open them, with the shares of that time.
 
 Exit codes:

@@ -9,7 +9,8 @@ use claviger_client::{Client, SnapshotPieces, v1};
 use claviger_core::lineage::Named;
 use claviger_core::snapshot::file::{FileBroken, FileReader, Inspected};
 use futures_util::{Stream, StreamExt};
-use std::io::{Seek, Write};
+use std::collections::BTreeSet;
+use std::io::Write;
 use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 
@@ -72,16 +73,28 @@ async fn read(
     Ok(reader.finish())
 }
 
-/// Copies a snapshot, and checks it as `claviger operator snapshot inspect` does.
-pub async fn check(
-    place: &str,
-    pieces: impl Stream<Item = Result<Bytes, Failure>> + Unpin,
+/// Copies a backup, and checks it as `claviger operator snapshot inspect` does. If it is damaged, names the one before.
+pub async fn fetch(
+    to: &Destination,
+    name: &BackupName,
     lineage: Option<&Named>,
     copy: impl Write,
-) -> Result<Inspected, Failure> {
-    let snapshot = read(pieces, copy).await?.map_err(|broken| Failure::at(place, broken))?;
+) -> Result<(), Failure> {
+    let damaged = match read(to.get(name).await?, copy).await? {
+        Ok(snapshot) => return check_lineage(&to.place(name), &snapshot, lineage),
+        Err(FileBroken::Newer) => return Err(Failure::at(to.place(name), FileBroken::Newer)),
+        Err(broken) => Failure::at(to.place(name), broken),
+    };
+    let Ok(backups) = to.list().await else { return Err(damaged.next("`claviger-backup list` shows older backups")) };
+    Err(damaged.next(match backups.iter().rfind(|other| other.name < *name) {
+        Some(before) => format!("fetch the backup before it, which may lack the newest keys: {}", before.name),
+        None => "there is no older backup here; `claviger-backup list` shows all".to_owned(),
+    }))
+}
+
+fn check_lineage(place: &str, snapshot: &Inspected, lineage: Option<&Named>) -> Result<(), Failure> {
     if lineage.is_none_or(|lineage| lineage.is(&snapshot.header.lineage)) {
-        return Ok(snapshot);
+        return Ok(());
     }
     let found = format!("it is of another cluster, whose lineage is {}", snapshot.header.lineage);
     Err(Failure::at(place, found).next("check --lineage, and that the program asks the right cluster"))
@@ -97,25 +110,27 @@ pub async fn keep(
     lineage: Option<&Named>,
     retention: &Retention,
 ) -> Result<Backup, Failure> {
-    let (time, before) = (SystemTime::now(), to.list().await?);
+    let (time, stored) = (SystemTime::now(), to.list().await?);
+    let unchecked: BTreeSet<_> = stored.iter().filter(|old| old.unchecked).map(|old| old.name.clone()).collect();
+    let before: Vec<_> = stored.into_iter().map(|old| old.name).collect();
     // First into a temporary file: the name depends on the contents, and a slow upload must not hold up the node.
-    let mut spool = tempfile::tempfile().map_err(|e| Failure::at(std::env::temp_dir().display(), e))?;
-    let sent = check("the snapshot", pieces, lineage, &spool).await?;
-    spool.rewind().map_err(|e| Failure::at("the snapshot", e))?;
+    let spool = tempfile::tempfile().map_err(|e| Failure::at(std::env::temp_dir().display(), e))?;
+    let sent = read(pieces, &spool).await?.map_err(|broken| Failure::at("the snapshot", broken))?;
+    check_lineage("the snapshot", &sent, lineage)?;
     let name = BackupName::of(&sent, time);
-    if let Some((other, _)) = before.iter().find(|(other, _)| other.cluster != name.cluster) {
+    if let Some(other) = before.iter().find(|other| other.cluster != name.cluster) {
         return Err(Failure::at(to.place(other), "this backup is of another cluster")
             .next("give each cluster a folder of its own: --to"));
     }
+    to.remove_partial_files();
     let versioned = to.put(&name, &spool).await?;
     let bytes = read_back(to, &name, &sent).await?;
-    let later = before.iter().map(|(other, _)| other).filter(|other| other.progress() > name.progress());
+    let later = before.iter().filter(|other| other.progress() > name.progress());
     let later = later.max_by_key(|other| other.progress()).cloned();
     let mut kept = Backup { name, bytes, later, deleted: 0, undeleted: Vec::new(), versioned };
     if kept.later.is_none() {
-        let before: Vec<_> = before.into_iter().map(|(name, _)| name).collect();
-        for old in retention.expired(&kept.name, &before) {
-            match to.delete(old).await {
+        for old in retention.expired(&kept.name, &before, &unchecked) {
+            match to.delete(old, unchecked.contains(old)).await {
                 Ok(()) => kept.deleted += 1,
                 Err(failure) => kept.undeleted.push(failure),
             }
@@ -136,6 +151,7 @@ async fn read_back(to: &Destination, name: &BackupName, sent: &Inspected) -> Res
         Ok(there) => there,
         Err(unread) => {
             // It stays: it is probably good, and may be the only backup of the newest keys.
+            to.mark_unchecked(name).await.ok(); // only the first failure is reported
             return Err(Failure {
                 message: format!("uploaded and kept, but not read back: {}", unread.message),
                 ..unread
@@ -147,9 +163,12 @@ async fn read_back(to: &Destination, name: &BackupName, sent: &Inspected) -> Res
         Ok(_) => "it holds another snapshot".to_owned(),
         Err(broken) => broken.to_string(),
     };
-    let next = match to.delete(name).await {
+    let next = match to.delete(name, false).await {
         Ok(()) => "it was deleted there; if it happens again, do not trust that storage",
-        Err(_) => "delete it there: it is no backup",
+        Err(_) => {
+            to.mark_unchecked(name).await.ok();
+            "delete it there: it is no backup"
+        }
     };
     Err(Failure::at(to.place(name), format!("read back, it is not what was uploaded: {why}")).next(next))
 }

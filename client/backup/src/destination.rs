@@ -1,20 +1,16 @@
-//! Where backups are stored: a folder, or a bucket of Amazon S3, Google Cloud Storage or Azure Blob Storage. No other
-//! file uses `object_store`, except for the texts of its errors.
+//! Where backups are stored: a folder or a bucket.
 
+use crate::bucket::{Bucket, BucketClient, Cloud};
 use crate::failure::{Failure, refused};
 use crate::name::BackupName;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{
-    ClientOptions, ObjectStore, ObjectStoreExt, ObjectStoreScheme, PutResult, RetryConfig, WriteMultipart,
-};
-use std::fs::File;
-use std::io::Read;
+use object_store::{ObjectStore, ObjectStoreExt, PutResult, WriteMultipart};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,47 +18,16 @@ use std::time::Duration;
 use url::Url;
 
 /// Bytes of one part of an upload. S3 accepts 10,000 parts, which is enough for the longest snapshot.
-const PART_BYTES: usize = 8 << 20;
+pub const PART_BYTES: usize = 8 << 20;
 /// Parts that are uploaded at once.
 const PARTS_AT_ONCE: usize = 2;
-/// Longest silence of a server while it accepts a part or sends an object.
-const SILENCE: Duration = Duration::from_secs(60);
-/// How often a request is repeated before the backup fails. The next backup tries again.
-const RETRIES: usize = 5;
+/// A partial file that is unchanged for so long was left by a crash. Another program may still write a newer one.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
+/// Words, in lower case, by which a service other than Amazon's refuses an upload with a checksum.
+const CHECKSUM_REFUSALS: &[&str] = &["checksum", "notimplemented", "not implemented", "invalidargument", "invalidpart"];
 /// A file beside the backups with the addresses of the nodes: a restore needs them, and a snapshot does not contain
 /// them.
 const PEERS: &str = "peers.toml";
-
-/// Environment variables with credentials. One group is enough, but all its variables must be set.
-type Groups = &'static [&'static [&'static str]];
-const AMAZON: Groups = &[
-    &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
-    &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
-    &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
-    &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
-];
-const GOOGLE: Groups =
-    &[&["GOOGLE_APPLICATION_CREDENTIALS"], &["GOOGLE_SERVICE_ACCOUNT"], &["GOOGLE_SERVICE_ACCOUNT_KEY"]];
-const AZURE: Groups = &[
-    &["AZURE_STORAGE_ACCOUNT_KEY"],
-    &["AZURE_STORAGE_SAS_KEY"],
-    &["AZURE_TENANT_ID", "AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET"],
-    &["AZURE_TENANT_ID", "AZURE_CLIENT_ID", "AZURE_FEDERATED_TOKEN_FILE"],
-];
-
-/// Builds the client of one cloud, with its settings from the environment.
-macro_rules! bucket {
-    ($builder:ty, $url:expr, $settings:expr) => {{
-        let options = ClientOptions::new().with_timeout_disabled().with_read_timeout(SILENCE);
-        let retry = RetryConfig { max_retries: RETRIES, ..RetryConfig::default() };
-        let start = <$builder>::new().with_url($url.as_str()).with_client_options(options).with_retry(retry);
-        let built = $settings.fold(start, |builder, (name, value)| match name.to_ascii_lowercase().parse() {
-            Ok(key) => builder.with_config(key, value),
-            Err(_) => builder, // a variable of other programs
-        });
-        built.build().map(|store| Arc::new(store) as Arc<dyn ObjectStore>)
-    }};
-}
 
 /// A folder or a bucket, with the path of the backups in it.
 pub struct Destination {
@@ -75,9 +40,23 @@ pub struct Destination {
 
 enum Kind {
     /// With the device that it was on when it was opened.
-    Folder { path: PathBuf, device: u64 },
-    /// `names_versions`: an upload gets a version only if the bucket keeps versions. Google gives one to every object.
-    Bucket { names_versions: bool },
+    Folder {
+        path: PathBuf,
+        device: u64,
+    },
+    Bucket {
+        bucket: Box<Bucket>,
+        client: Arc<dyn BucketClient>,
+    },
+}
+
+/// A backup in a destination.
+#[derive(Debug, PartialEq, Eq)]
+pub struct StoredBackup {
+    pub name: BackupName,
+    pub bytes: u64,
+    /// True if it was uploaded, but not read back.
+    pub unchecked: bool,
 }
 
 impl Destination {
@@ -89,42 +68,13 @@ impl Destination {
             let path = url.to_file_path().map_err(|()| Failure::at(to, "wanted file:///PATH"))?;
             return Destination::folder(to, path);
         }
-        let unknown =
-            || Failure::at(to, "wanted a folder, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER");
-        let (scheme, folder) = ObjectStoreScheme::parse(&url).map_err(|_| unknown())?;
-        let settings = |prefix: &'static str| {
-            let ours = environment.iter().filter(move |(name, value)| name.starts_with(prefix) && !value.is_empty());
-            ours.map(|(name, value)| (name.clone(), value.clone()))
-        };
-        let has_credentials = |groups: Groups| {
-            let set = |name: &&str| environment.iter().any(|(known, value)| known == name && !value.is_empty());
-            if instance_identity || groups.iter().any(|group| group.iter().all(set)) {
-                return Ok(());
-            }
-            let groups: Vec<String> = groups.iter().map(|group| group.join(" with ")).collect();
-            Err(Failure::at(to, "there are no credentials").next(format!(
-                "set {}; or give --instance-identity, if the cloud gives this machine an identity",
-                groups.join(", or ")
-            )))
-        };
-        let store = match scheme {
-            ObjectStoreScheme::AmazonS3 => {
-                has_credentials(AMAZON).map(|()| bucket!(AmazonS3Builder, url, settings("AWS_")))
-            }
-            ObjectStoreScheme::GoogleCloudStorage => {
-                has_credentials(GOOGLE).map(|()| bucket!(GoogleCloudStorageBuilder, url, settings("GOOGLE_")))
-            }
-            ObjectStoreScheme::MicrosoftAzure => {
-                has_credentials(AZURE).map(|()| bucket!(MicrosoftAzureBuilder, url, settings("AZURE_")))
-            }
-            _ => Err(unknown()),
-        }?;
-        let kind = Kind::Bucket { names_versions: scheme != ObjectStoreScheme::GoogleCloudStorage };
+        let bucket = Box::new(Bucket::new(url, environment, instance_identity)?);
+        let client = bucket.client(0, false)?;
         Ok(Destination {
-            store: store.map_err(|e| refused(to, &e))?,
-            folder,
-            given: to.trim_end_matches('/').into(),
-            kind,
+            store: client.clone(),
+            folder: bucket.folder.clone(),
+            given: to.trim_end().trim_end_matches('/').into(),
+            kind: Kind::Bucket { bucket, client },
         })
     }
 
@@ -156,43 +106,109 @@ impl Destination {
         format!("{}/{name}", self.given)
     }
 
-    /// All backups with their lengths in bytes, the oldest first.
-    pub async fn list(&self) -> Result<Vec<(BackupName, u64)>, Failure> {
+    /// All backups, the oldest first.
+    pub async fn list(&self) -> Result<Vec<StoredBackup>, Failure> {
         self.check_in_place()?;
-        let listed = self.store.list_with_delimiter(Some(&self.folder)).await.map_err(|e| refused(&self.given, &e))?;
-        let backup = |object: object_store::ObjectMeta| Some((object.location.filename()?.parse().ok()?, object.size));
-        let mut backups: Vec<(BackupName, u64)> = listed.objects.into_iter().filter_map(backup).collect();
-        backups.sort_unstable();
+        let files: BTreeMap<String, u64> = match &self.kind {
+            Kind::Folder { path, .. } => {
+                let files = files_in(path).map_err(|e| refused(&self.given, &e))?;
+                files.into_iter().map(|(name, file)| (name, file.len())).collect()
+            }
+            Kind::Bucket { bucket, client } => {
+                let objects = bucket.list(&**client).await.map_err(|e| refused(&self.given, &e))?;
+                objects.iter().filter_map(|object| Some((object.location.filename()?.into(), object.size))).collect()
+            }
+        };
+        let backup = |(name, bytes): (&String, &u64)| {
+            let name: BackupName = name.parse().ok()?;
+            Some(StoredBackup { unchecked: files.contains_key(&name.unchecked_marker()), name, bytes: *bytes })
+        };
+        let mut backups: Vec<StoredBackup> = files.iter().filter_map(backup).collect();
+        backups.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         Ok(backups)
     }
 
+    /// Removes what crashed uploads left in a folder: `object_store` writes to `NAME#1`, and then renames it. It cannot
+    /// list the unfinished uploads of a bucket.
+    pub fn remove_partial_files(&self) {
+        let Kind::Folder { path, .. } = &self.kind else { return };
+        for (name, file) in files_in(path).unwrap_or_default() {
+            let is_ours = name.split_once('#').is_some_and(|(name, number)| {
+                number.parse::<u32>().is_ok() && (name == PEERS || name.parse::<BackupName>().is_ok())
+            });
+            let age = file.modified().ok().and_then(|time| time.elapsed().ok());
+            if is_ours && age.is_some_and(|age| age > ABANDONED_AFTER) {
+                fs::remove_file(path.join(name)).ok(); // the next backup tries again
+            }
+        }
+    }
+
     /// Uploads a file. The backup becomes visible only when it is complete. True if the bucket keeps versions.
-    pub async fn put(&self, name: &BackupName, mut file: &File) -> Result<bool, Failure> {
+    pub async fn put(&self, name: &BackupName, file: &File) -> Result<bool, Failure> {
+        let bytes = file.metadata().map_err(|e| Failure::at("the snapshot on this host", e))?.len();
+        let put = self.upload(&name.to_string(), file, bytes).await?;
+        // Google gives a version to every object, the others only if the bucket keeps versions.
+        let tells = matches!(&self.kind, Kind::Bucket { bucket, .. } if bucket.cloud != Cloud::Google);
+        Ok(tells && put.version.is_some_and(|version| version != "null"))
+    }
+
+    /// S3 requires a checksum in a bucket with Object Lock, and some other services refuse one: they get a second try.
+    async fn upload(&self, name: &str, mut file: impl Read + Seek, bytes: u64) -> Result<PutResult, Failure> {
         self.check_in_place()?;
-        let is_versioned = |put: PutResult| {
-            matches!(self.kind, Kind::Bucket { names_versions: true })
-                && put.version.is_some_and(|version| version != "null")
+        let Kind::Bucket { bucket, .. } = &self.kind else { return self.send(&*self.store, name, file, bytes).await };
+        let at_once = bytes.min((PART_BYTES * PARTS_AT_ONCE) as u64);
+        let refuses_checksum = |failure: &Failure| {
+            let cause = failure.message.trim_start_matches(&self.place(name)).to_ascii_lowercase();
+            bucket.cloud == Cloud::Amazon && CHECKSUM_REFUSALS.iter().any(|word| cause.contains(word))
         };
-        let failed = |e| refused(self.place(name), &e);
-        let path = self.folder.clone().join(name.to_string());
-        let upload = self.store.put_multipart(&path).await.map_err(failed)?;
+        match self.send(&*bucket.client(at_once, true)?, name, &mut file, bytes).await {
+            Err(failure) if refuses_checksum(&failure) => {
+                self.send(&*bucket.client(at_once, false)?, name, file, bytes).await
+            }
+            sent => sent,
+        }
+    }
+
+    async fn send(
+        &self,
+        store: &dyn ObjectStore,
+        name: &str,
+        mut file: impl Read + Seek,
+        bytes: u64,
+    ) -> Result<PutResult, Failure> {
+        let failed = |e: object_store::Error| refused(self.place(name), &e);
+        let unread = |e: io::Error| Failure::at("the snapshot on this host", e);
+        file.rewind().map_err(unread)?;
+        let mut next_part = || {
+            let mut part = Vec::new();
+            (&mut file).take(PART_BYTES as u64).read_to_end(&mut part).map(|_| part).map_err(unread)
+        };
+        let path = self.folder.clone().join(name);
+        if bytes <= PART_BYTES as u64 {
+            // A single request leaves no parts in a bucket if this host crashes.
+            return store.put(&path, next_part()?.into()).await.map_err(failed);
+        }
+        let upload = store.put_multipart(&path).await.map_err(failed)?;
         let mut upload = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
         loop {
-            let mut part = Vec::new();
-            let read = (&mut file).take(PART_BYTES as u64).read_to_end(&mut part);
-            let ready = upload.wait_for_capacity(PARTS_AT_ONCE).await;
-            let failure = match (read, ready) {
-                (Ok(0), Ok(())) => return upload.finish().await.map(is_versioned).map_err(failed),
-                (Ok(_), Ok(())) => {
-                    upload.put(part.into());
-                    continue;
+            match upload.wait_for_capacity(PARTS_AT_ONCE).await.map_err(failed).and_then(|()| next_part()) {
+                Ok(part) if part.is_empty() => return upload.finish().await.map_err(failed),
+                Ok(part) => upload.put(part.into()),
+                Err(failure) => {
+                    upload.abort().await.ok(); // only the first failure is reported
+                    return Err(failure);
                 }
-                (Err(unread), _) => Failure::at("the snapshot on this host", unread),
-                (Ok(_), Err(refusal)) => failed(refusal),
-            };
-            upload.abort().await.ok(); // only the first failure is reported
-            return Err(failure);
+            }
         }
+    }
+
+    /// Notes beside a backup that it was not read back.
+    pub async fn mark_unchecked(&self, name: &BackupName) -> Result<(), Failure> {
+        self.put_text(&name.unchecked_marker(), "The backup of this name was uploaded, but not read back.\n").await
+    }
+
+    async fn put_text(&self, name: &str, text: &str) -> Result<(), Failure> {
+        self.upload(name, io::Cursor::new(text), text.len() as u64).await.map(drop)
     }
 
     pub async fn get(&self, name: &BackupName) -> Result<impl Stream<Item = Result<Bytes, Failure>> + Unpin, Failure> {
@@ -202,16 +218,18 @@ impl Destination {
         Ok(object.into_stream().map_err(move |e| refused(&place, &e)).boxed())
     }
 
-    pub async fn delete(&self, name: &BackupName) -> Result<(), Failure> {
-        let deleted = self.store.delete(&self.folder.clone().join(name.to_string())).await;
-        deleted.map_err(|e| refused(self.place(name), &e))
+    /// Deletes a backup, and then its marker.
+    pub async fn delete(&self, name: &BackupName, unchecked: bool) -> Result<(), Failure> {
+        for file in [name.to_string()].into_iter().chain(unchecked.then(|| name.unchecked_marker())) {
+            let deleted = self.store.delete(&self.folder.clone().join(file.as_str())).await;
+            deleted.map_err(|e| refused(self.place(&file), &e))?;
+        }
+        Ok(())
     }
 
     /// Saves the addresses of the nodes, in place of the earlier ones.
     pub async fn put_peers(&self, peers: String) -> Result<(), Failure> {
-        self.check_in_place()?;
-        let put = self.store.put(&self.folder.clone().join(PEERS), peers.into()).await;
-        put.map(drop).map_err(|e| refused(self.place(PEERS), &e))
+        self.put_text(PEERS, &peers).await
     }
 
     /// The addresses of the nodes when the last backup was made, if they are known.
@@ -219,6 +237,20 @@ impl Destination {
         let bytes = self.store.get(&self.folder.clone().join(PEERS)).await.ok()?.bytes().await.ok()?;
         String::from_utf8(bytes.into()).ok()
     }
+}
+
+/// The files in a folder that may be ours. The listing of `object_store` fails at any file whose name it cannot hold.
+fn files_in(folder: &std::path::Path) -> io::Result<Vec<(String, fs::Metadata)>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let Ok(name) = entry?.file_name().into_string() else { continue };
+        match folder.join(&name).metadata() {
+            Ok(file) if file.is_file() => files.push((name, file)),
+            Err(e) if e.kind() != io::ErrorKind::NotFound && name.parse::<BackupName>().is_ok() => return Err(e),
+            _ => {}
+        }
+    }
+    Ok(files)
 }
 
 fn device_of(given: &str, folder: &std::path::Path) -> Result<u64, Failure> {

@@ -54,12 +54,15 @@ impl From<Error> for Failure {
 /// An error of an object store or a folder.
 ///
 /// Shows only the code and the message of a service's response: the rest may contain a signed URL.
-pub fn refused(place: impl fmt::Display, error: &object_store::Error) -> Failure {
-    let mut cause: &dyn std::error::Error = error;
+pub fn refused(place: impl fmt::Display, error: &(dyn std::error::Error + 'static)) -> Failure {
+    let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;
     }
-    let text = cause.to_string();
+    let mut text = cause.to_string();
+    if let Some(object_store::Error::InvalidPath { source }) = error.downcast_ref() {
+        text = source.to_string().replace(char::is_control, "?"); // only this error has the name of the object
+    }
     let said =
         |tag: &str| text.split_once(&format!("<{tag}>"))?.1.split_once(&format!("</{tag}>")).map(|(said, _)| said);
     let code = said("Code").unwrap_or_default();
@@ -68,19 +71,60 @@ pub fn refused(place: impl fmt::Display, error: &object_store::Error) -> Failure
         (code, None) => code.to_owned(),
         (code, Some(message)) => format!("{code}: {message}"),
     };
-    // Errors of a list request have no variants of their own, so the text decides.
-    let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
-    Failure::at(place, message).next(if says(&["StorageFull", "Quota", "507 Insufficient", "No space left"]) {
-        "make room there, or delete old backups: --keep and --keep-daily do it by themselves"
-    } else if says(&["Expired", "InvalidAccessKey", "SignatureDoesNotMatch", "AuthenticationFailed", "401 Unauth"]) {
-        "give the program new credentials, and start it again"
-    } else if says(&["403 Forbidden", "Permission denied"]) {
-        "let the program list, write and read there, and delete if old backups are to go"
-    } else if says(&["404 Not Found", "No such file"]) {
-        "check --to; `claviger-backup list` shows what is there"
-    } else if says(&["timed out"]) {
-        "the destination is too slow or does not answer: check it and the way there, then try again"
-    } else {
-        "check --to and the way there, then try again"
-    })
+    let hint = HINTS.iter().find(|(words, _)| words.iter().any(|word| text.contains(word)));
+    Failure::at(place, message).next(hint.map_or("check --to and the way there, then try again", |(_, hint)| hint))
 }
+
+/// Words in an error, and what to do about it; the first match counts. The text decides, because the errors of a list
+/// request have no variants of their own.
+const HINTS: &[(&[&str], &str)] = &[
+    (
+        &["illegal character sequence", "contained empty path segment"],
+        "rename or delete that object: the backups beside it cannot be listed",
+    ),
+    (
+        &["URL scheme is not allowed"],
+        "use an https:// endpoint, or allow http:// with AWS_ALLOW_HTTP=true (AZURE_ALLOW_HTTP, GOOGLE_ALLOW_HTTP)",
+    ),
+    (
+        &["UnknownIssuer", "BadSignature", "No CA certificates"],
+        "set SSL_CERT_FILE to a PEM file with the certificate of the authority that signed the endpoint's",
+    ),
+    (
+        &["CaUsedAsEndEntity"],
+        "the endpoint shows an authority's certificate: give it one with CA:FALSE, and name its issuer in SSL_CERT_FILE",
+    ),
+    (
+        &["invalid peer certificate"],
+        "check that the endpoint's certificate has the host name that you use, its dates, and this host's clock",
+    ),
+    (&["InvalidContentType"], "the endpoint does not speak TLS at this port: check its port, and https:// or http://"),
+    (
+        &[
+            "RequestTimeTooSkewed",
+            "Request date header too",
+            "reasonable timeframe",
+            "Signature expired",
+            "not yet current",
+        ],
+        "the clocks of this host and of the service differ: set the wrong one, for example with NTP",
+    ),
+    (
+        &["incorrectly configured region", "AuthorizationHeaderMalformed", "IllegalLocationConstraint"],
+        "set AWS_REGION to the region of the bucket",
+    ),
+    (
+        &["StorageFull", "Quota", "507 Insufficient", "No space left"],
+        "make room there, or delete old backups: --keep and --keep-daily do it by themselves",
+    ),
+    (
+        &["Expired", "InvalidAccessKey", "SignatureDoesNotMatch", "AuthenticationFailed", "401 Unauth"],
+        "give the program new credentials, and start it again",
+    ),
+    (
+        &["403 Forbidden", "Permission denied"],
+        "let the program list, write and read there, and delete if old backups are to go",
+    ),
+    (&["404 Not Found", "No such file"], "check --to; `claviger-backup list` shows what is there"),
+    (&["timed out"], "the destination is too slow or does not answer: check it and the way there, then try again"),
+];

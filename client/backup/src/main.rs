@@ -5,6 +5,7 @@
 
 mod args;
 mod backup;
+mod bucket;
 mod destination;
 mod failure;
 mod metrics;
@@ -59,7 +60,7 @@ async fn run(verb: Verb) -> Result<ExitCode, Failure> {
         }
         Verb::List(place) => {
             let backups = open(&place)?.list().await?;
-            backups.iter().for_each(|(name, bytes)| say(&format!("{name}  {bytes}")));
+            backups.iter().for_each(|backup| say(&format!("{}  {}", backup.name, backup.bytes)));
             Ok(ExitCode::SUCCESS)
         }
         Verb::Fetch(wanted) => fetch(&wanted).await,
@@ -81,8 +82,8 @@ async fn keep_making(making: &Making) -> Result<ExitCode, Failure> {
     let (mut end, mut interrupt) =
         (signal(SignalKind::terminate()).map_err(unheard)?, signal(SignalKind::interrupt()).map_err(unheard)?);
     // The age of the newest backup decides, because the program may be restarted often.
-    let newest = to.list().await.ok().and_then(|backups| backups.last().map(|(name, _)| name.time()));
-    let age = newest.and_then(|time| SystemTime::now().duration_since(time).ok());
+    let newest = to.list().await.unwrap_or_default().into_iter().rfind(|backup| !backup.unchecked);
+    let age = newest.and_then(|backup| SystemTime::now().duration_since(backup.name.time()).ok());
     let mut wait = age.map_or(Duration::ZERO, |age| making.every.saturating_sub(age));
     loop {
         tokio::select! {
@@ -158,7 +159,7 @@ async fn fetch(wanted: &Fetch) -> Result<ExitCode, Failure> {
     let failed = |e: std::io::Error| Failure::at(out.display(), e);
     let folder = out.parent().filter(|folder| !folder.as_os_str().is_empty());
     let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(".".as_ref())).map_err(failed)?;
-    backup::check(&to.place(&name), to.get(&name).await?, wanted.lineage.as_ref(), &mut file).await?;
+    backup::fetch(&to, &name, wanted.lineage.as_ref(), &mut file).await?;
     file.as_file().sync_all().map_err(failed)?;
     file.persist_noclobber(out).map_err(|e| failed(e.error))?;
     say(&format!("{}: {name}, checked", out.display()));
@@ -175,8 +176,8 @@ async fn fetch(wanted: &Fetch) -> Result<ExitCode, Failure> {
 /// The last backup. Refuses if an earlier one has a later state.
 async fn latest(to: &Destination, given: &str) -> Result<BackupName, Failure> {
     let mut backups = to.list().await?;
-    let (last, _) = backups.pop().ok_or_else(|| Failure::at(given, "there is no backup"))?;
-    match backups.into_iter().map(|(name, _)| name).max_by_key(BackupName::progress) {
+    let last = backups.pop().ok_or_else(|| Failure::at(given, "there is no backup"))?.name;
+    match backups.into_iter().map(|backup| backup.name).max_by_key(BackupName::progress) {
         Some(other) if other.progress() > last.progress() => {
             let why = format!(
                 "is the last backup, but {other} is of a later state: the cluster went back in time, or a clock was wrong"

@@ -42,6 +42,11 @@ impl BackupName {
         UNIX_EPOCH + Duration::from_secs(self.seconds)
     }
 
+    /// The name of a file beside this backup, which exists if the backup was not read back.
+    pub fn unchecked_marker(&self) -> String {
+        format!("{}unchecked", self.to_string().trim_end_matches(EXTENSION))
+    }
+
     /// Increases with every change and every recovery of a cluster.
     pub fn progress(&self) -> (u64, u64) {
         (self.generation, self.revision)

@@ -7,6 +7,7 @@
 //! the keys that were lost, so no rule deletes it.
 
 use crate::name::BackupName;
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -27,11 +28,19 @@ pub struct Retention {
 
 impl Retention {
     /// The backups in `all` that can be deleted now. Never `made` itself, and none with a later time than `made`.
-    pub fn expired<'a>(&self, made: &BackupName, all: &'a [BackupName]) -> Vec<&'a BackupName> {
-        let older: BTreeSet<&BackupName> = all.iter().filter(|name| *name < made).collect();
-        let newest: Vec<&BackupName> = older.into_iter().rev().take(NEWEST_KEPT - 1).collect();
-        let mut expired = self.beyond_the_rules(made, all);
-        expired.retain(|name| !newest.contains(name) || self.outlived_its_shares(name, made, all));
+    /// `unchecked` were not read back, so they take the place of no other: neither among the newest, nor in their day.
+    pub fn expired<'a>(
+        &self,
+        made: &BackupName,
+        all: &'a [BackupName],
+        unchecked: &BTreeSet<BackupName>,
+    ) -> Vec<&'a BackupName> {
+        let checked: BTreeSet<&BackupName> =
+            all.iter().filter(|name| *name < made && !unchecked.contains(name)).collect();
+        let seventh = checked.into_iter().nth_back(NEWEST_KEPT - 2); // `made` is the first
+        let mut expired = self.beyond_the_rules(made, all, unchecked);
+        expired
+            .retain(|name| seventh.is_some_and(|seventh| *name < seventh) || self.outlived_its_shares(name, made, all));
         expired
     }
 
@@ -39,8 +48,14 @@ impl Retention {
         self.every.is_some() || self.days.is_some() || self.old_shares.is_some()
     }
 
-    fn beyond_the_rules<'a>(&self, made: &BackupName, all: &'a [BackupName]) -> Vec<&'a BackupName> {
-        let (age, last_of_days) = (|name: &BackupName| made.seconds - name.seconds, self.last_of_days(made, all));
+    fn beyond_the_rules<'a>(
+        &self,
+        made: &BackupName,
+        all: &'a [BackupName],
+        unchecked: &BTreeSet<BackupName>,
+    ) -> Vec<&'a BackupName> {
+        let age = |name: &BackupName| made.seconds - name.seconds;
+        let last_of_days = self.last_of_days(made, all, unchecked);
         let lost = around_falls(made, all);
         let earlier = all.iter().filter(|name| name.seconds <= made.seconds && *name != made && !lost.contains(name));
         let goes = |name: &&BackupName| {
@@ -52,9 +67,14 @@ impl Retention {
     }
 
     /// The last backup of each of the last days that have one.
-    fn last_of_days<'a>(&self, made: &'a BackupName, all: &'a [BackupName]) -> BTreeSet<&'a BackupName> {
+    fn last_of_days<'a>(
+        &self,
+        made: &'a BackupName,
+        all: &'a [BackupName],
+        unchecked: &BTreeSet<BackupName>,
+    ) -> BTreeSet<&'a BackupName> {
         let mut names: Vec<_> = all.iter().filter(|name| name.seconds <= made.seconds).chain([made]).collect();
-        names.sort_unstable_by(|a, b| b.cmp(a));
+        names.sort_unstable_by_key(|name| Reverse((name.seconds / DAY_SECONDS, !unchecked.contains(*name), *name)));
         names.dedup_by_key(|name| name.seconds / DAY_SECONDS);
         names.into_iter().take(self.days.unwrap_or(0).try_into().unwrap_or(usize::MAX)).collect()
     }
@@ -98,7 +118,7 @@ mod tests {
     /// Which of the backups made these hours before noon are deleted.
     fn gone(rules: Retention, hours: &[u64], epoch: impl Fn(u64) -> u64) -> Vec<u64> {
         let all: Vec<_> = hours.iter().map(|hours| made_before(*hours, epoch(*hours))).collect();
-        let gone = rules.expired(&made_before(0, epoch(0)), &all);
+        let gone = rules.expired(&made_before(0, epoch(0)), &all, &BTreeSet::new());
         gone.into_iter().map(|name| (NOON - name.seconds) / HOUR).collect()
     }
 
@@ -118,6 +138,13 @@ mod tests {
         ] {
             assert_eq!(gone(rules, &all, |_| 1), expected, "{rules:?}");
         }
+    }
+
+    #[test]
+    fn a_backup_that_was_not_read_back_is_not_the_one_of_its_day() {
+        let all = [15, 14, 13, 6, 5, 4, 3, 2, 1].map(|hours| made_before(hours, 1));
+        let rules = Retention { days: Some(2), ..Retention::default() };
+        assert_eq!(rules.expired(&made_before(0, 1), &all, &[all[2].clone()].into()), [&all[0], &all[2]]);
     }
 
     #[test]
@@ -141,7 +168,7 @@ mod tests {
         // Old disks came back 60 hours ago. 40 hours ago custodians let an old survivor recover the cluster.
         let all =
             [at(80, 1, 10), at(70, 1, 50), at(60, 1, 20), at(50, 1, 60), at(40, 2, 55), at(30, 2, 70), made.clone()];
-        let gone = rules.beyond_the_rules(&made, &all);
+        let gone = rules.beyond_the_rules(&made, &all, &BTreeSet::new());
         assert_eq!(gone, [&all[0], &all[5]]);
     }
 
@@ -156,6 +183,9 @@ mod tests {
         assert_eq!(after_a_pause, [78, 79]);
         let ahead = BackupName { seconds: NOON + 365 * DAY_SECONDS, ..made_before(0, 1) };
         let rules = Retention { every: hours(1), ..Retention::default() };
-        assert!(rules.expired(&made_before(0, 1), &[ahead, made_before(0, 1)]).is_empty(), "one from the future stays");
+        assert!(
+            rules.expired(&made_before(0, 1), &[ahead, made_before(0, 1)], &BTreeSet::new()).is_empty(),
+            "one from the future stays"
+        );
     }
 }

@@ -1,14 +1,20 @@
 //! Backups of a released snapshot, to a folder and to buckets that fail in every way that buckets do.
 
 use crate::backup::{self, Backup};
-use crate::destination::Destination;
-use crate::failure::Failure;
+use crate::destination::{Destination, PART_BYTES};
+use crate::failure::{Failure, refused};
+use crate::name::BackupName;
 use crate::retention::Retention;
 use crate::storage::{Answer, Storage};
 use bytes::Bytes;
 use claviger_core::lineage::Named;
+use std::ffi::OsStr;
 use std::fs;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime};
 
 /// A snapshot that the first release saved.
@@ -44,13 +50,13 @@ async fn a_backup_lies_in_the_folder_as_it_was_sent_and_old_ones_go() {
     assert!(SystemTime::now().duration_since(made.name.time()).unwrap() < Duration::from_secs(60));
 
     fs::remove_file(folder.path().join(made.name.to_string())).unwrap();
-    let old = |hours: u64| crate::name::BackupName { seconds: made.name.seconds - hours * 3_600, ..made.name.clone() };
+    let old = |hours: u64| BackupName { seconds: made.name.seconds - hours * 3_600, ..made.name.clone() };
     (2..=8).for_each(|hours| fs::write(folder.path().join(old(hours).to_string()), "").unwrap());
     fs::write(folder.path().join("letter.txt"), "no backup").unwrap();
     let again = keep(&file, &to).await.unwrap();
     assert_eq!(again.deleted, 1);
     let left = to.list().await.unwrap();
-    assert_eq!((left.len(), &left[0].0, &left[6]), (7, &old(7), &(again.name, file.len() as u64)));
+    assert_eq!((left.len(), &left[0].name, &left[6].name, left[6].bytes), (7, &old(7), &again.name, file.len() as u64));
     assert!(folder.path().join("letter.txt").exists());
 }
 
@@ -86,7 +92,7 @@ async fn nothing_is_deleted_where_another_cluster_or_a_later_state_lies() {
     assert!(said(&failure).contains(foreign) && said(&failure).contains("another cluster"), "{failure}");
     fs::remove_file(folder.path().join(foreign)).unwrap();
 
-    let later = crate::name::BackupName { seconds: first.seconds - 7_200, revision: first.revision + 1, ..first };
+    let later = BackupName { seconds: first.seconds - 7_200, revision: first.revision + 1, ..first };
     fs::write(folder.path().join(later.to_string()), "").unwrap();
     let made = keep(&file, &to).await.unwrap();
     assert_eq!((made.deleted, made.later), (0, Some(later)));
@@ -116,19 +122,23 @@ fn refuses_destinations_that_are_not_there_or_have_no_credentials() {
 }
 
 fn bucket(storage: &Storage) -> Destination {
-    bucket_waiting(storage, "60s")
+    bucket_with(storage, &[]).unwrap()
 }
 
-fn bucket_waiting(storage: &Storage, silence: &str) -> Destination {
-    let settings = [
-        ("AWS_READ_TIMEOUT", silence),
+/// `changed` replace the usual settings.
+fn bucket_with(storage: &Storage, changed: &[(&str, &str)]) -> Result<Destination, Failure> {
+    let usual = [
         ("AWS_ACCESS_KEY_ID", "id"),
         ("AWS_SECRET_ACCESS_KEY", "secret"),
         ("AWS_ENDPOINT_URL", &storage.address),
         ("AWS_ALLOW_HTTP", "true"),
     ];
-    let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    Destination::open("s3://bucket/backups", &settings, false).unwrap()
+    let settings: Vec<_> = usual.iter().chain(changed).map(|(name, value)| ((*name).into(), (*value).into())).collect();
+    Destination::open("s3://bucket/backups", &settings, false)
+}
+
+fn hours_before(name: &BackupName, hours: u64) -> BackupName {
+    BackupName { seconds: name.seconds - hours * 3_600, ..name.clone() }
 }
 
 #[tokio::test]
@@ -148,6 +158,8 @@ async fn refuses_a_bucket_that_is_forbidden_full_or_wants_newer_credentials() {
         ("PUT /bucket/backups/", 403, "AccessDenied", "list, write and read there"),
         ("PUT /bucket/backups/", 403, "QuotaExceeded", "make room there"),
         ("GET /bucket?", 400, "ExpiredToken", "new credentials"),
+        ("GET /bucket?", 403, "RequestTimeTooSkewed", "clocks"),
+        ("GET /bucket?", 400, "AuthorizationHeaderMalformed", "AWS_REGION"),
         ("GET /bucket?", 404, "NoSuchBucket", "check --to"),
     ] {
         let storage = Storage::start(move |line| match line.starts_with(request) {
@@ -179,7 +191,7 @@ async fn refuses_a_bucket_that_is_gone_in_the_middle_or_gives_back_something_els
 #[tokio::test]
 async fn refuses_a_bucket_that_is_too_slow() {
     let storage = Storage::start(|line| if line.starts_with("PUT ") { Answer::Silent } else { Answer::Good });
-    let failure = keep(&released(), &bucket_waiting(&storage, "1s")).await.unwrap_err();
+    let failure = keep(&released(), &bucket_with(&storage, &[("AWS_READ_TIMEOUT", "1s")]).unwrap()).await.unwrap_err();
     assert!(said(&failure).contains("too slow"), "{failure}");
     assert!(storage.object().is_none());
 }
@@ -214,4 +226,168 @@ async fn a_bucket_with_versions_is_noticed() {
     let (plain, versioned) = (Storage::start(|_| Answer::Good), Storage::start(|_| Answer::Versioned));
     assert!(!keep(&released(), &bucket(&plain)).await.unwrap().versioned);
     assert!(keep(&released(), &bucket(&versioned)).await.unwrap().versioned);
+}
+
+#[tokio::test]
+async fn a_bucket_may_require_checksums_or_refuse_them() {
+    let name: BackupName = "2027-01-03T04-00-00Z.c8d2c5f0a.g1.r1.s1.snapshot".parse().unwrap();
+    for (locked, bytes) in [(true, 100), (true, PART_BYTES + 100), (false, 100), (false, PART_BYTES + 100)] {
+        let storage = Storage::start(move |head| match head.contains("x-amz-checksum-") {
+            false if locked && head.starts_with("PUT ") => Answer::Refusal(400, "InvalidRequest"),
+            true if !locked => Answer::Refusal(400, "InvalidArgument"),
+            // A crash would leave its parts behind.
+            _ if bytes < PART_BYTES && head.contains("?uploads") => Answer::Refusal(400, "NeedlessMultipartUpload"),
+            _ => Answer::Good,
+        });
+        let (to, mut file) = (bucket(&storage), tempfile::tempfile().unwrap());
+        let content = [b"start".to_vec(), vec![7; bytes]].concat();
+        file.write_all(&content).unwrap();
+        to.put(&name, &file).await.unwrap();
+        to.put_peers("[peers]".into()).await.unwrap();
+        assert!(storage.object().unwrap() == content, "locked: {locked}, {bytes} bytes");
+    }
+}
+
+#[tokio::test]
+async fn settings_work_with_line_ends_and_a_bad_one_is_named() {
+    let storage = Storage::start(|_| Answer::Good);
+    let endpoint = format!("{}\r\n", storage.address);
+    let ended = [
+        ("AWS_ACCESS_KEY_ID", "id\n"),
+        ("AWS_SESSION_TOKEN", "token\r\n"),
+        ("AWS_REGION", "us-east-1\r"),
+        ("AWS_ENDPOINT_URL", &endpoint),
+        ("AWS_OF_ANOTHER_PROGRAM", "a\nb"),
+    ];
+    bucket_with(&storage, &ended).unwrap().list().await.unwrap();
+    for (name, value) in [
+        ("AWS_SESSION_TOKEN", "secret\nsecret"),
+        ("AWS_ENDPOINT_URL", "localhost:9000"),
+        ("AWS_ENDPOINT_URL", "127.0.0.1:9000"),
+        ("AWS_ENDPOINT_URL_S3", "\"http://127.0.0.1\""),
+        ("AWS_ENDPOINT", "http://127.0.0.1/a b"),
+    ] {
+        let said = said(&bucket_with(&storage, &[(name, value)]).err().unwrap());
+        assert!(said.contains(&format!("{name}: ")) && !said.contains("secret"), "{said}");
+    }
+    let failure = bucket_with(&storage, &[("AWS_ALLOW_HTTP", "false")]).unwrap().list().await.unwrap_err();
+    assert!(said(&failure).contains("AWS_ALLOW_HTTP=true"), "{failure}");
+}
+
+#[test]
+fn errors_of_tls_and_of_other_clouds_get_their_own_hints() {
+    for (error, hint) in [
+        ("invalid peer certificate: UnknownIssuer", "SSL_CERT_FILE"),
+        ("invalid peer certificate: Expired", "its dates"),
+        ("403 Forbidden: <Code>AuthenticationFailed</Code><Detail>Request date header too old</Detail>", "clocks"),
+    ] {
+        assert!(refused("there", &io::Error::other(error)).next.unwrap().contains(hint), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn an_upload_may_take_longer_than_a_server_may_be_silent() {
+    let (arrive, mut arrived) = tokio::sync::mpsc::unbounded_channel();
+    let (release, released_put) = mpsc::channel::<()>();
+    let storage = Storage::start(move |head| {
+        if head.starts_with("PUT ") {
+            arrive.send(()).unwrap();
+            released_put.recv().ok();
+        }
+        Answer::Good
+    });
+    let (file, to) = (released(), bucket(&storage));
+    let slow_link = async {
+        arrived.recv().await;
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(75)).await;
+        tokio::time::resume();
+        tokio::task::yield_now().await;
+        drop(release);
+    };
+    tokio::join!(keep(&file, &to), slow_link).0.unwrap();
+    assert!(arrived.try_recv().is_err(), "the upload was not started again");
+}
+
+#[tokio::test]
+async fn other_files_in_a_folder_stay_and_abandoned_partial_files_go() {
+    let folder = tempfile::tempdir().unwrap();
+    let (file, to) = (released(), Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap());
+    let first = keep(&file, &to).await.unwrap().name;
+    let (crashed, written) = (format!("{}#1", hours_before(&first, 3)), format!("{}#1", hours_before(&first, 2)));
+    let files: [(&[u8], u64, bool); 6] = [
+        (b"Icon\r", 2, true),
+        (b"Pr\xfcfung.txt", 2, true),
+        (b"letter#1", 2, true),
+        (written.as_bytes(), 0, true),
+        (crashed.as_bytes(), 2, false),
+        (b"peers.toml#1", 2, false),
+    ];
+    let path = |name| folder.path().join(OsStr::from_bytes(name));
+    for (name, hours, _) in files {
+        let modified = SystemTime::now() - Duration::from_secs(hours * 3_600);
+        fs::File::create(path(name)).unwrap().set_modified(modified).unwrap();
+    }
+    std::os::unix::fs::symlink("loop", path(b"loop")).unwrap();
+    keep(&file, &to).await.unwrap();
+    for (name, _, stays) in files {
+        assert_eq!(path(name).exists(), stays, "{}", name.escape_ascii());
+    }
+}
+
+#[tokio::test]
+async fn another_object_in_a_bucket_is_passed_over_or_named() {
+    let storage = Storage::start(|_| Answer::Good);
+    storage.add("backups/Icon\r");
+    let to = bucket(&storage);
+    let made = keep(&released(), &to).await.unwrap().name;
+    storage.add(&format!("backups/{}", hours_before(&made, 1)));
+    assert_eq!(to.list().await.unwrap().len(), 2);
+    storage.add("backups/2020\rnotes");
+    let failure = to.list().await.unwrap_err();
+    assert!(said(&failure).contains("backups/2020?notes") && said(&failure).contains("rename"), "{failure}");
+}
+
+#[tokio::test]
+async fn fetching_a_damaged_backup_names_the_one_before() {
+    let folder = tempfile::tempdir().unwrap();
+    let (file, to) = (released(), Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap());
+    let made = keep(&file, &to).await.unwrap().name;
+    let names = [0, 1, 2].map(|hours| hours_before(&made, hours));
+    names.iter().for_each(|name| fs::write(folder.path().join(name.to_string()), &file[..1_000]).unwrap());
+    for (name, hint) in [(&names[0], names[1].to_string()), (&names[2], "no older backup".into())] {
+        let failure = backup::fetch(&to, name, None, io::sink()).await.unwrap_err();
+        assert!(failure.next.as_ref().unwrap().contains(&hint), "{failure}");
+    }
+}
+
+#[tokio::test]
+async fn uploads_that_were_not_read_back_do_not_count_among_the_newest_seven() {
+    let readable = Arc::new(AtomicBool::new(false));
+    let storage = Storage::start({
+        let readable = readable.clone();
+        move |head| match head.starts_with("GET /bucket/") && !readable.load(Ordering::SeqCst) {
+            true => Answer::Refusal(403, "AccessDenied"),
+            false => Answer::Good,
+        }
+    });
+    let (file, to) = (released(), bucket(&storage));
+    keep(&file, &to).await.unwrap_err();
+    let upload = to.list().await.unwrap().remove(0);
+    assert!(upload.unchecked);
+    to.delete(&upload.name, true).await.unwrap();
+
+    let old = |hours| hours_before(&upload.name, hours);
+    (2..=12).for_each(|hours| storage.add(&format!("backups/{}", old(hours))));
+    for hours in [2, 3, 4, 12] {
+        to.mark_unchecked(&old(hours)).await.unwrap();
+    }
+    readable.store(true, Ordering::SeqCst);
+    assert_eq!(keep(&file, &to).await.unwrap().deleted, 2);
+    assert_eq!(to.list().await.unwrap()[0].name, old(10));
+    assert_eq!(
+        storage.keys().iter().filter(|key| key.ends_with(".unchecked")).count(),
+        3,
+        "a marker goes with its backup"
+    );
 }

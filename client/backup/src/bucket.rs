@@ -1,0 +1,183 @@
+//! The settings of a bucket, from environment variables, and the clients that use them.
+
+use crate::failure::{Failure, refused};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::path::Path;
+use object_store::{ClientOptions, ObjectMeta, ObjectStore, ObjectStoreScheme, RetryConfig};
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+use url::Url;
+
+/// Longest silence of a server before it answers, or while it sends an object.
+const SILENCE: Duration = Duration::from_secs(60);
+/// The slowest link on which an upload succeeds.
+const BYTES_PER_SECOND_MIN: u64 = 10_000;
+/// How often a request is repeated before the backup fails. The next backup tries again.
+const RETRIES: usize = 5;
+
+/// Environment variables with credentials. One group is enough, but all its variables must be set.
+type Groups = &'static [&'static [&'static str]];
+const AMAZON: Groups = &[
+    &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
+    &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
+    &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
+    &["AWS_CONTAINER_CREDENTIALS_FULL_URI", TOKEN_FILE],
+];
+const GOOGLE: Groups =
+    &[&["GOOGLE_APPLICATION_CREDENTIALS"], &["GOOGLE_SERVICE_ACCOUNT"], &["GOOGLE_SERVICE_ACCOUNT_KEY"]];
+const AZURE: Groups = &[
+    &["AZURE_STORAGE_ACCOUNT_KEY"],
+    &["AZURE_STORAGE_SAS_KEY"],
+    &["AZURE_TENANT_ID", "AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET"],
+    &["AZURE_TENANT_ID", "AZURE_CLIENT_ID", "AZURE_FEDERATED_TOKEN_FILE"],
+];
+const TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
+const S3_ENDPOINTS: &[&str] = &["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"];
+/// Ends of the names of variables that hold a URL.
+const URLS: &[&str] =
+    &["_ENDPOINT", "_ENDPOINT_URL", "_URL_S3", "_URL_STS", "_BASE_URL", "_FULL_URI", "_AUTHORITY_HOST"];
+
+/// A client of any of the three clouds.
+pub trait BucketClient: ObjectStore + PaginatedListStore {}
+impl<T: ObjectStore + PaginatedListStore> BucketClient for T {}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Cloud {
+    Amazon,
+    Google,
+    Azure,
+}
+
+/// A bucket of Amazon S3, Google Cloud Storage or Azure Blob Storage, with checked settings.
+pub struct Bucket {
+    pub cloud: Cloud,
+    /// The path of the backups in the bucket.
+    pub folder: Path,
+    url: Url,
+    settings: BTreeMap<String, String>,
+}
+
+impl Bucket {
+    /// `instance_identity`: without credentials, ask the cloud for those of this machine.
+    pub fn new(url: Url, environment: &[(String, String)], instance_identity: bool) -> Result<Bucket, Failure> {
+        let (cloud, folder, credentials, settings) = match ObjectStoreScheme::parse(&url) {
+            Ok((ObjectStoreScheme::AmazonS3, folder)) => {
+                (Cloud::Amazon, folder, AMAZON, settings::<AmazonS3ConfigKey>("AWS_", environment))
+            }
+            Ok((ObjectStoreScheme::GoogleCloudStorage, folder)) => {
+                (Cloud::Google, folder, GOOGLE, settings::<GoogleConfigKey>("GOOGLE_", environment))
+            }
+            Ok((ObjectStoreScheme::MicrosoftAzure, folder)) => {
+                (Cloud::Azure, folder, AZURE, settings::<AzureConfigKey>("AZURE_", environment))
+            }
+            _ => {
+                let wanted = "wanted a folder, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
+                return Err(Failure::at(url, wanted)
+                    .next("for another service than Amazon's, give s3://BUCKET/FOLDER and set AWS_ENDPOINT_URL"));
+            }
+        };
+        let is_complete = |group: &&[&str]| group.iter().all(|name| settings.contains_key(*name));
+        if !instance_identity && !credentials.iter().any(is_complete) {
+            let groups: Vec<String> = credentials.iter().map(|group| group.join(" with ")).collect();
+            return Err(Failure::at(url, "there are no credentials").next(format!(
+                "set {}; or give --instance-identity, if the cloud gives this machine an identity",
+                groups.join(", or ")
+            )));
+        }
+        check(&settings)?;
+        Ok(Bucket { cloud, folder, url, settings })
+    }
+
+    /// A client that sends up to `upload_bytes` at once; to S3 with a checksum if `checksum`. Does not connect yet.
+    pub fn client(&self, upload_bytes: u64, checksum: bool) -> Result<Arc<dyn BucketClient>, Failure> {
+        // The read timeout runs from the start of a request, so it must cover the upload. TCP notices a dead link sooner.
+        let wait = SILENCE + Duration::from_secs(upload_bytes / BYTES_PER_SECOND_MIN);
+        let options = ClientOptions::new().with_timeout_disabled().with_read_timeout(wait);
+        let retry = RetryConfig { max_retries: RETRIES, ..RetryConfig::default() };
+        macro_rules! build {
+            ($builder:expr) => {{
+                let mut builder = $builder.with_url(self.url.as_str()).with_client_options(options).with_retry(retry);
+                for (name, value) in &self.settings {
+                    let key = name.to_ascii_lowercase().parse().map_err(|e| refused(name, &e))?;
+                    builder = builder.with_config(key, value);
+                }
+                Ok(Arc::new(builder.build().map_err(|e| refused(&self.url, &e))?))
+            }};
+        }
+        match self.cloud {
+            Cloud::Amazon if checksum => build!(AmazonS3Builder::new().with_checksum_algorithm(Checksum::SHA256)),
+            Cloud::Amazon => build!(AmazonS3Builder::new()),
+            Cloud::Google => build!(GoogleCloudStorageBuilder::new()),
+            Cloud::Azure => build!(MicrosoftAzureBuilder::new()),
+        }
+    }
+
+    /// The objects in the folder: at least those that this program wrote.
+    pub async fn list(&self, client: &dyn BucketClient) -> object_store::Result<Vec<ObjectMeta>> {
+        match client.list_with_delimiter(Some(&self.folder)).await {
+            Err(object_store::Error::InvalidPath { .. }) => {}
+            listed => return listed.map(|listed| listed.objects),
+        }
+        // One name with a control character fails a whole listing. So ask only for names that start as a year does.
+        // This is the second choice because a policy may allow the folder as the only prefix.
+        let prefix = self.folder.clone().join("20");
+        let (mut objects, mut page_token) = (Vec::new(), None);
+        loop {
+            let options = PaginatedListOptions { delimiter: Some("/".into()), page_token, ..Default::default() };
+            let page = client.list_paginated(Some(prefix.as_ref()), options).await?;
+            objects.extend(page.result.objects);
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                return Ok(objects);
+            }
+        }
+    }
+}
+
+/// The variables that name a `Key`, without the line ends that `echo` and Windows add. The rest are of other programs.
+fn settings<Key: FromStr>(prefix: &str, environment: &[(String, String)]) -> BTreeMap<String, String> {
+    let is_known = |name: &str| name.starts_with(prefix) && name.to_ascii_lowercase().parse::<Key>().is_ok();
+    let set = environment.iter().filter(|(name, value)| is_known(name) && !value.trim().is_empty());
+    set.map(|(name, value)| (name.clone(), value.trim().to_owned())).collect()
+}
+
+/// Refuses values that cannot stand in a URL or a header, because `object_store` panics on them. Shows no value.
+fn check(settings: &BTreeMap<String, String>) -> Result<(), Failure> {
+    let has_endpoint = S3_ENDPOINTS.iter().any(|name| settings.contains_key(*name));
+    for (name, value) in settings {
+        let is_document = name == "GOOGLE_SERVICE_ACCOUNT_KEY" || name.ends_with("_CERTIFICATE");
+        if !is_document && value.contains(char::is_control) {
+            return Err(Failure::at(name, "has a line break or another control character in it")
+                .next("set it to the value alone, on one line"));
+        }
+        if URLS.iter().any(|end| name.ends_with(end)) && !name.contains("_USE_") && !is_http_url(value) {
+            return Err(Failure::at(name, "is not a URL that starts with https:// or http://")
+                .next("write it as https://HOST or https://HOST:PORT, without quotes"));
+        }
+        if name.ends_with("_REGION") && !has_endpoint && !value.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
+            return Err(
+                Failure::at(name, "is not the name of a region").next("write it as eu-central-1, without quotes")
+            );
+        }
+    }
+    let token_file = settings.get(TOKEN_FILE).filter(|_| !settings.contains_key("AWS_ACCESS_KEY_ID"));
+    if token_file.and_then(|file| std::fs::read(file).ok()).is_some_and(|token| token.iter().any(u8::is_ascii_control))
+    {
+        return Err(Failure::at(TOKEN_FILE, "the token in this file has a line end").next("write it with `printf %s`"));
+    }
+    Ok(())
+}
+
+/// `Url` alone is too lenient: it repairs `http:host`, and escapes spaces.
+fn is_http_url(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._~:/?@[]%&=+,".contains(c);
+    let has_scheme = text.split_once("://").is_some_and(|(scheme, rest)| {
+        ["http", "https"].contains(&scheme.to_ascii_lowercase().as_str()) && !rest.starts_with('/')
+    });
+    has_scheme && text.chars().all(is_allowed) && Url::parse(text).is_ok()
+}
