@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import requests
-from conftest import TOP, Node, run
+from conftest import TOP, Node, needs, run
 from google.api_core.exceptions import MethodNotImplemented
 from kmip.core.enums import Operation
 from test_google import client_of
@@ -35,6 +35,14 @@ def test_a_client_needs_a_certificate_and_tls_1_3(node: Node):
             node.connect(port, newest=ssl.TLSVersion.TLSv1_2)
     node.admin("operator", "status")
     assert (node.folder / "node.log").read_text().count("tls12 = true") == 1
+
+
+def test_curl_fails_at_the_grpc_port(node: Node):
+    needs("curl")
+    curl = "curl", "-sS", "--fail-with-body", "--cacert", node.ca, "--cert", node.cert, "--key", node.key
+    for path in ("v1/sys/health", "grpc.health.v1.Health/Check"):
+        with pytest.raises(AssertionError, match=r"(?s)serves only gRPC.*error: 415"):
+            run(*curl, f"https://127.0.0.1:{node.grpc}/{path}")
 
 
 def test_an_appliance_with_its_own_rsa_key_and_tls_1_2(tmp_path: Path):

@@ -72,6 +72,8 @@ def test_the_bao_command(node: Node, tenant: str):
     ciphertext = bao("write", "-field=ciphertext", f"{tenant}/encrypt/k", "plaintext=dGV4dA==")
     assert bao("write", "-field=plaintext", f"{tenant}/decrypt/k", f"ciphertext={ciphertext}") == "dGV4dA=="
     assert json.loads(bao("list", "-format=json", f"{tenant}/keys")) == ["k"]
+    assert re.search(r"Sealed +false", bao("status"))
+    assert re.search(rf"{tenant}/ +transit", bao("secrets", "list"))
 
 
 @pytest.mark.parametrize("seal", ["transit", "kmip"])

@@ -105,6 +105,92 @@ def test_bodies_as_people_send_them(send: Send):
     assert send("decrypt/k", made["data"]).json()["data"]["plaintext"] == b64(bytes(100))
 
 
+def test_loose_base64_and_booleans(send: Send):
+    for loose, standard in [("aGl=", "aGk="), ("aGk", "aGk=")]:
+        made = send("encrypt/k", dict(plaintext=loose, context=loose)).json()["data"]
+        assert send("decrypt/k", dict(made, context=standard)).json()["data"]["plaintext"] == standard
+    assert send("encrypt/k", dict(plaintext="my-secret_pw")).status_code == 400
+    assert send("encrypt/k", dict(plaintext="", key_version=False)).ok
+    for word, meaning in [(1, True), ("0", False), ("T", True), ("f", False), ("1", True)]:
+        assert send("keys/k/config", dict(deletion_allowed=word, exportable="F")).json()["data"]["deletion_allowed"] == meaning
+
+
+def test_unknown_fields_are_named_in_batches_and_urls(send: Send):
+    items = [dict(plaintext="", reference="a")] * 150 + [dict(plaintext="", associatedData="eA==", contxt="eA==", SECRET=1)]
+    made = send("encrypt/k", dict(batch_input=items)).json()
+    assert made["warnings"] == ["these fields in batch_input were ignored: ?, associatedData, contxt"]
+    results = made["data"]["batch_results"]
+    for path in ("decrypt/k", "rewrap/k"):
+        assert send(path, dict(batch_input=results)).json()["warnings"] is None
+        assert "contxt" in send(path, dict(batch_input=[dict(results[0], contxt="eA==")])).json()["warnings"][0]
+    assert send("encrypt/k", dict(batch_input=[dict(plaintext="!", context="eA==")])).json()["warnings"] is None
+    assert "URL were ignored: context" in send("encrypt/k?context=eA", dict(plaintext="")).json()["warnings"][0]
+
+
+def test_a_derived_key_never_encrypts_without_a_context(node: Node, tenant: str, send: Send):
+    key, bound = f"tenants/{tenant}/keys/d", dict(plaintext="aGk=", context="YQ==")
+    assert send("keys/d", dict(derived=True)).ok and send("keys/d", dict(derived=True)).ok
+    assert send("keys/d/rotate").ok and send("keys/d/config", dict(min_encryption_version=2)).json()["data"]["derived"]
+    for path in ("encrypt/d", "datakey/plaintext/d"):
+        for unbound in ({}, dict(context=""), dict(contxt="YQ=="), dict(associated_data="YQ==")):
+            assert "needs one" in send(path, dict(unbound, plaintext="")).json()["errors"][0]
+    assert "bad_request" in node.audit("--key", key, "--operation", "encrypt")
+    made, refused = send("encrypt/d", dict(batch_input=[bound, dict(plaintext="")])).json()["data"]["batch_results"]
+    assert "needs one" in refused["error"]
+    assert [send("decrypt/d", dict(made, context=one)).status_code for one in ("YQ==", "Yg==", "")] == [200, 400, 400]
+    with pytest.raises(AssertionError, match="must include transit-derived"):
+        node.admin("key", "update", key, "--label", "owner=ops")
+    node.admin("role", "set", APP, "--grant", f"tenants/{tenant}/keys/k=encrypt")
+    assert send("encrypt/d", dict(plaintext="")).status_code == 403
+    node.admin("role", "set", APP, "--grant", f"{key}=encrypt")
+    node.admin("key", "update", key, "--label", "transit-derived=false")
+    assert send("encrypt/d", dict(plaintext="")).ok
+
+
+def test_only_the_newest_version_can_be_asked_for(send: Send):
+    old = send("encrypt/k", dict(plaintext="", key_version=1)).json()["data"]["ciphertext"]
+    send("keys/k/rotate")
+    for path, body in [("encrypt/k", dict(plaintext="")), ("rewrap/k", dict(ciphertext=old)), ("datakey/wrapped/k", {})]:
+        assert [send(path, dict(body, key_version=n)).status_code for n in (0, 1, "2", 3)] == [200, 400, 200, 400]
+    batch = send("encrypt/k", dict(batch_input=[dict(plaintext="", key_version=n) for n in (1, 2)])).json()["data"]
+    assert ["ciphertext" in one for one in batch["batch_results"]] == [False, True]
+    for lowest in (2, 1, 0):
+        assert send("keys/k/config", dict(min_encryption_version=lowest)).ok
+        assert send("keys/k", method="GET").json()["data"]["min_encryption_version"] == lowest
+    assert "above the newest" in send("keys/k/config", dict(min_encryption_version=3)).text
+
+
+def test_a_list_has_pages(send: Send):
+    for name in "cab":
+        send(f"keys/{name}")
+    page = lambda query: send(f"keys?{query}", method="LIST").json().get("data", {}).get("keys")
+    assert [page(query) for query in ("limit=2", "limit=1&after=%62", "after=bb&limit=-1", "after=&limit=0", "after=k")] == [
+        ["a", "b"], ["c"], ["c", "k"], ["a", "b", "c", "k"], None,
+    ]
+
+
+def test_a_namespace_is_refused(send: Send):
+    statuses = [send("keys/new", headers={"X-Vault-Namespace": name}).status_code for name in ("team-a", "root/a")]
+    assert statuses == [400, 400] and send("keys/new", method="GET").status_code == 404
+    assert all(send("keys/new", headers={"X-Vault-Namespace": name}).ok for name in ("", "/", "root", "root/"))
+
+
+def test_mounts_are_the_tenants_that_the_caller_may_see(node: Node, vault: hvac.Client, tenant: str, send: Send):
+    node.admin("key", "create", "tenants/hidden/keys/k")
+    node.admin("role", "grant", APP, "tenants/empty/keys/a=encrypt", "--objects", "hidden=create")
+    assert set(vault.sys.list_mounted_secrets_engines()["data"]) == {"empty/", f"{tenant}/"}
+    admin = hvac.Client(node.url, cert=(f"{node.tls}/me.pem", f"{node.tls}/me.key"), verify=node.ca)
+    assert {"hidden/", f"{tenant}/"} <= set(admin.sys.list_mounted_secrets_engines()["data"])
+    vault.sys.enable_secrets_engine("transit", "empty")
+    with pytest.raises(hvac.exceptions.InvalidRequest, match="must be transit"):
+        vault.sys.enable_secrets_engine("kv", "empty")
+    with pytest.raises(hvac.exceptions.Forbidden):
+        vault.sys.enable_secrets_engine("transit", "hidden")
+    node.allow_objects("hidden=create")
+    with pytest.raises(hvac.exceptions.Forbidden):
+        vault.sys.list_mounted_secrets_engines()
+
+
 def test_bad_input_is_named_and_not_repeated(send: Send):
     for status, word, path, body in [
         (400, "JSON", "encrypt/k", b"plaintext=SECRET"),
@@ -120,14 +206,18 @@ def test_bad_input_is_named_and_not_repeated(send: Send):
         (400, "no key", "encrypt/absent", dict(plaintext="")),
         (400, "valid name", "encrypt/SECRET", dict(plaintext="")),
         (400, "not made by Claviger", "decrypt/k", dict(ciphertext="vault:v1:" + b64(bytes(60)))),
-        (400, "derived", "keys/new", dict(derived=True)),
+        (400, "convergent", "keys/new", dict(derived=True, convergent_encryption=1)),
+        (400, "not derived", "keys/k", dict(derived=True)),
+        (400, "base64", "encrypt/k", dict(plaintext="", context="user12")),
+        (400, "base64", "encrypt/k", dict(plaintext="", context="====")),
+        (400, "limit", "keys?list=1&limit=SECRET", None),
         (400, "24 hours", "keys/new", dict(auto_rotate_period="1h")),
         (400, "claviger key export", "export/encryption-key/k", b""),
         (404, "unsupported", "SECRET/k", b""),
         (413, "4 MiB", "encrypt/k", bytes((4 << 20) + 1)),
         (413, "4 MiB", "encrypt/k", iter([bytes(4 << 20), b"in chunks"])),
     ]:
-        answer = send(path, body)
+        answer = send(path, body, "GET" if body is None else "POST")
         assert answer.status_code == status and word in answer.json()["errors"][0] and "SECRET" not in answer.text
     assert send("encrypt/k", headers={"X-Long": "x" * 40000}).status_code == 431
     assert send("datakey/plaintext/k", headers={"X-Vault-Wrap-TTL": "60"}).status_code == 400

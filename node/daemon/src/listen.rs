@@ -15,8 +15,15 @@ use bytes::Bytes;
 use claviger_core::time::UnixMs;
 use claviger_env::clock::Clock;
 use claviger_server::service::Service;
+use futures_util::future::Either;
+use http_body_util::Full;
+use hyper::{
+    Method, StatusCode,
+    header::{CONTENT_TYPE, HeaderValue},
+};
 use rustls::ServerConfig;
 use std::{
+    future::{Ready, ready},
     io,
     net::SocketAddr,
     pin::Pin,
@@ -141,6 +148,7 @@ where
         .http2_keepalive_interval(Some(Duration::from_millis(KEEP_ALIVE_MS)))
         .http2_keepalive_timeout(Some(Duration::from_millis(KEEP_ALIVE_ANSWER_MS_MAX)))
         .layer(bound)
+        .layer(tower::layer::layer_fn(GrpcOnly))
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, stopped(stop))
         .await;
@@ -160,6 +168,33 @@ pub fn admitted<I: Send + 'static>(
 
 pub type Request = tonic::codegen::http::Request<tonic::body::Body>;
 pub type Response = tonic::codegen::http::Response<tonic::body::Body>;
+
+/// Answers other requests than gRPC with status 415, as gRPC's specification asks. Its own errors have status 200, which an HTTP client
+/// takes for success.
+#[derive(Clone)]
+struct GrpcOnly<S>(S);
+
+impl<S: tower::Service<Request, Response = Response>> tower::Service<Request> for GrpcOnly<S> {
+    type Response = Response;
+    type Error = S::Error;
+    type Future = Either<S::Future, Ready<Result<Response, S::Error>>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request) -> Self::Future {
+        const ADVICE: &str = "this port serves only gRPC; Vault's HTTP API is at the address in [transit] listen\n";
+        if request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+            return Either::Left(self.0.call(request));
+        }
+        let text = if request.method() == Method::HEAD { "" } else { ADVICE };
+        let mut response = Response::new(tonic::body::Body::new(Full::new(Bytes::from(text))));
+        *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        Either::Right(ready(Ok(response)))
+    }
+}
 
 async fn accept<I: Send + 'static>(
     listener: TcpListener,

@@ -1,8 +1,9 @@
-//! The fields of a request's JSON body. Numbers and booleans may be texts, as the `vault` and `bao` commands send them.
+//! The fields of a request's JSON body, or of its query. Numbers and booleans may be texts, as the `vault` and `bao` commands send them.
 
 use claviger_core::error::InvalidRequest::{self, BadField, BadRequest, FieldTooLong, TooManyInRequest};
-use data_encoding::BASE64;
+use data_encoding::{BASE64_MIME_PERMISSIVE, BASE64_NOPAD};
 use serde_json::{Map, Value};
+use std::collections::BTreeSet;
 
 const DEPTH_MAX: usize = 8;
 const VALUES_MAX: usize = 16_384;
@@ -26,8 +27,19 @@ impl Fields {
         }
     }
 
-    fn take(&mut self, name: &str) -> Option<Value> {
+    pub fn from_query(query: &str) -> Fields {
+        Fields(form_urlencoded::parse(query.as_bytes()).map(|(name, value)| (name.into(), value.into())).collect())
+    }
+
+    pub fn take(&mut self, name: &str) -> Option<Value> {
         self.0.remove(name).filter(|value| !value.is_null())
+    }
+
+    /// True if the field is absent, or is the base64 of nothing. Does not remove it.
+    pub fn lacks(&self, name: &str) -> bool {
+        self.0
+            .get(name)
+            .is_none_or(|value| value.is_null() || value.as_str().is_some_and(|text| text.trim_ascii().is_empty()))
     }
 
     pub fn text(&mut self, name: &'static str) -> Parsed<Option<String>> {
@@ -53,11 +65,19 @@ impl Fields {
     }
 
     pub fn number(&mut self, name: &'static str) -> Parsed<Option<u32>> {
-        self.scalar(name, "must be a whole number of 0 or more", |text| text.parse().ok())
+        self.scalar(name, "must be a whole number of 0 or more", |text| {
+            if text == "false" { Some(0) } else { text.parse().ok() }
+        })
     }
 
     pub fn flag(&mut self, name: &'static str) -> Parsed<Option<bool>> {
-        self.scalar(name, "must be true or false", |text| text.to_ascii_lowercase().parse().ok())
+        self.scalar(name, "must be true or false", parse_bool)
+    }
+
+    /// The most items of a list. As in OpenBao, 0 or less means all.
+    pub fn limit(&mut self) -> Parsed<usize> {
+        let limit = self.scalar("limit", "must be a whole number", |text| text.parse::<isize>().ok())?;
+        Ok(limit.filter(|limit| *limit > 0).map_or(usize::MAX, isize::unsigned_abs))
     }
 
     /// Seconds, or a text such as `720h`.
@@ -70,7 +90,7 @@ impl Fields {
 
     /// Refuses fields that ask for something. Clients also send them as false, 0 or empty.
     pub fn refuse(&mut self, names: &[&'static str]) -> Parsed<()> {
-        let is_off = |text: &str| (text == "0" || text.eq_ignore_ascii_case("false")).then_some(());
+        let is_off = |text: &str| parse_bool(text).filter(|is_on| !is_on);
         names.iter().try_for_each(|name| self.scalar(name, "is not supported", is_off).map(drop))
     }
 
@@ -85,25 +105,43 @@ impl Fields {
             Some(_) => Err(BAD),
         }
     }
+}
 
-    /// A warning about the fields that were not read. A name that does not look like one may be a misplaced secret, and is not repeated.
-    pub fn ignored(&self) -> Option<String> {
-        let is_name =
-            |name: &str| name.len() <= 32 && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
-        let given = self.0.iter().filter(|(_, value)| !value.is_null()).take(16);
-        let names: Vec<&str> = given.map(|(name, _)| if is_name(name) { name } else { "?" }).collect();
-        (!names.is_empty()).then(|| format!("these fields were ignored: {}", names.join(", ")))
+/// A warning that begins with `what`, and names the fields that were not read.
+pub fn ignored<'a>(what: &str, all: impl IntoIterator<Item = &'a Fields>) -> Option<String> {
+    let given = all.into_iter().flat_map(|fields| &fields.0).filter(|(_, value)| !value.is_null());
+    let names: BTreeSet<&str> = given.map(|(name, _)| if is_name(name) { name } else { "?" }).collect();
+    let names: Vec<&str> = names.into_iter().take(16).collect();
+    (!names.is_empty()).then(|| format!("{what} were ignored: {}", names.join(", ")))
+}
+
+/// Any other text may be a misplaced secret, and is not repeated.
+fn is_name(name: &str) -> bool {
+    let is_snake_case = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+    let letters = name.replace(['_', '-', ' '], "").to_ascii_lowercase();
+    name.len() <= 32 && (is_snake_case || ["context", "associateddata", "additionaldata", "aad"].contains(&&*letters))
+}
+
+/// The spellings of Go's `strconv.ParseBool`.
+fn parse_bool(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "1" | "t" | "true" => Some(true),
+        "0" | "f" | "false" => Some(false),
+        _ => None,
     }
 }
 
-/// Accepts line breaks, which the `base64` command writes.
+/// Accepts line breaks, which the `base64` command writes, and missing padding. Not the alphabet for URLs: a password that was not
+/// encoded would pass, and come back changed.
 pub fn base64(name: &'static str, text: &str, bytes_max: usize) -> Parsed<Vec<u8>> {
     let too_long = FieldTooLong(name, bytes_max);
     if text.len() > 2 * bytes_max {
         return Err(too_long);
     }
-    let bytes =
-        BASE64.decode(text.replace(['\r', '\n'], "").as_bytes()).map_err(|_| BadField(name, "must be base64"))?;
+    let text: Vec<u8> = text.bytes().filter(|byte| !b"\r\n".contains(byte)).collect();
+    // Go ignores the unused bits before padding. Without padding they must be 0: `user12` and `user13` would be the same context.
+    let encoding = if text.contains(&b'=') { &BASE64_MIME_PERMISSIVE } else { &BASE64_NOPAD };
+    let bytes = encoding.decode(&text).map_err(|_| BadField(name, "must be base64"))?;
     if bytes.len() <= bytes_max { Ok(bytes) } else { Err(too_long) }
 }
 

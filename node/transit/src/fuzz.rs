@@ -1,7 +1,7 @@
 //! What must hold for every request body.
 
 use crate::crypto::{decrypt_request, encrypt_request};
-use crate::fields::Fields;
+use crate::fields::{Fields, ignored};
 use claviger_core::ciphertext::{OVERHEAD_BYTES, PLAINTEXT_BYTES_MAX};
 
 type Target = (&'static str, fn(&[u8]));
@@ -27,7 +27,7 @@ fn body(bytes: &[u8]) {
                 .iter()
                 .all(|req| req.ciphertext.len() <= PLAINTEXT_BYTES_MAX + OVERHEAD_BYTES)
         );
-        assert!(item.ignored().is_none_or(|warning| warning.len() < 600 && warning.is_ascii()));
+        assert!(ignored("these fields", [&item]).is_none_or(|warning| warning.len() < 600 && warning.is_ascii()));
     }
 }
 

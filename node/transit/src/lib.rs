@@ -16,10 +16,12 @@ pub use reply::Reply;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{KeyName, Segment};
 use claviger_server::Session;
-use fields::Fields;
+use fields::{Fields, ignored};
 use reply::Outcome;
 
 pub const BODY_BYTES_MAX: usize = 4 << 20;
+/// Keys and tenants are stored in the order of their hashes, so each list reads all of them. This bounds it to about 100,000.
+const PAGES_MAX: usize = 400;
 
 pub struct Request<'a> {
     pub method: &'a str,
@@ -31,14 +33,17 @@ pub struct Request<'a> {
 pub async fn answer(session: &Session, request: &Request<'_>) -> Reply {
     let answered = async {
         session.caller()?;
-        let mut fields = Fields::parse(request.body)?;
-        Ok(route(session, request, &mut fields).await?.with_warning(fields.ignored()))
+        let (mut fields, mut query) = (Fields::parse(request.body)?, Fields::from_query(request.query));
+        let reply = route(session, request, &mut fields, &mut query).await?;
+        Ok(reply
+            .with_warning(ignored("these fields", [&fields]))
+            .with_warning(ignored("these parameters of the URL", [&query])))
     };
     answered.await.unwrap_or_else(|refusal: Reply| refusal)
 }
 
-async fn route(session: &Session, request: &Request<'_>, fields: &mut Fields) -> Outcome {
-    let lists = request.query.split('&').any(|pair| pair.eq_ignore_ascii_case("list=true") || pair == "list=1");
+async fn route(session: &Session, request: &Request<'_>, fields: &mut Fields, query: &mut Fields) -> Outcome {
+    let lists = matches!(query.flag("list"), Ok(Some(true)));
     let method = match request.method {
         "PUT" => "POST",
         "GET" if lists => "LIST",
@@ -49,6 +54,9 @@ async fn route(session: &Session, request: &Request<'_>, fields: &mut Fields) ->
     match (method, path.strip_prefix(&["v1"]).unwrap_or_default()) {
         ("GET", ["sys", "health"]) => Ok(system::health(session).await),
         ("GET", ["sys", "seal-status"]) => Ok(system::seal_status(session)),
+        ("GET", ["sys", "leader"]) => Ok(system::leader()),
+        ("GET", ["sys", "mounts"]) => system::list_mounts(session).await,
+        ("POST", ["sys", "mounts", mount]) => system::enable_mount(session, segment("the mount", mount)?, fields).await,
         ("GET" | "POST", ["auth", "token", "lookup-self"]) => system::lookup_self(session),
         ("POST", ["auth", "cert", "login"] | ["auth", "token", "create" | "renew-self"]) => Ok(system::login(fields)),
         ("POST", ["auth", "token", "revoke-self"]) => Ok(Reply::empty()),
@@ -58,7 +66,7 @@ async fn route(session: &Session, request: &Request<'_>, fields: &mut Fields) ->
         ("POST", [mount, "datakey", kind @ ("plaintext" | "wrapped"), key]) => {
             crypto::data_key(session, key_name(mount, key)?, *kind == "wrapped", fields).await
         }
-        ("LIST", [mount, "keys"]) => keys::list(session, segment("the mount", mount)?).await,
+        ("LIST", [mount, "keys"]) => keys::list(session, segment("the mount", mount)?, query).await,
         ("GET", [mount, "keys", key]) => keys::read(session, key_name(mount, key)?).await,
         ("POST", [mount, "keys", key]) => keys::create(session, key_name(mount, key)?, fields).await,
         ("DELETE", [mount, "keys", key]) => keys::delete(session, key_name(mount, key)?).await,

@@ -1,11 +1,16 @@
-//! What clients ask before they use a key: health, seal status, and a token. The certificate names the caller, so the token is a fixed
-//! word that proves nothing.
+//! What clients ask before they use a key: health, seal status, mounts, and a token. The certificate names the caller, so the token is a
+//! fixed word that proves nothing.
 
+use crate::PAGES_MAX;
 use crate::fields::Fields;
 use crate::reply::{Outcome, Reply};
+use claviger_core::error::InvalidRequest::{BadField, TooMany};
+use claviger_core::name::Segment;
 use claviger_core::policy::SealView;
-use claviger_server::Session;
-use serde_json::{Value, json};
+use claviger_core::record::TenantTag;
+use claviger_server::service::{ListRequest, ReadOptions};
+use claviger_server::{Session, call};
+use serde_json::{Map, Value, json};
 
 /// Terraform chooses its requests by Vault's version.
 const VERSION: &str = "1.14.0+claviger";
@@ -27,6 +32,39 @@ pub async fn health(session: &Session) -> Reply {
         false => 503,
     };
     Reply { status, ..seal_status(session) }
+}
+
+/// Every open node answers calls itself, so clients need not look for an active one.
+pub fn leader() -> Reply {
+    Reply { status: 200, json: json!({ "ha_enabled": false, "is_self": false, "leader_address": "" }) }
+}
+
+pub async fn list_mounts(session: &Session) -> Outcome {
+    let mount = json!({
+        "type": "transit", "description": "a tenant of Claviger", "accessor": "", "options": null, "local": false, "seal_wrap": false,
+        "config": { "default_lease_ttl": 0, "max_lease_ttl": 0, "force_no_cache": false },
+    });
+    let (mut mounts, mut after) = (Map::new(), TenantTag::default());
+    for _ in 0..PAGES_MAX {
+        let (tenants, next) =
+            call!(session, ListTenants, |service, ctx| service.list_visible_tenants(ctx, after).await)?;
+        mounts.extend(tenants.iter().map(|tenant| (format!("{tenant}/"), mount.clone())));
+        match next {
+            Some(next) => after = next,
+            None => return Ok(Reply::data(mounts.into())),
+        }
+    }
+    Err(TooMany("tenants for one answer: use `claviger tenant list`").into())
+}
+
+/// Changes nothing, as a tenant begins with its first key. Succeeds if the caller can use the mount.
+pub async fn enable_mount(session: &Session, tenant: Segment, fields: &mut Fields) -> Outcome {
+    if fields.text("type")?.is_none_or(|kind| kind != "transit") {
+        return Err(BadField("type", "must be transit: Claviger has no other secrets engine").into());
+    }
+    let req = ListRequest { tenant, limit: 1, after: None, read: ReadOptions::default() };
+    call!(session, ListKeys, |service, ctx| service.list_keys(ctx, req).await)?;
+    Ok(Reply::empty())
 }
 
 pub fn lookup_self(session: &Session) -> Outcome {

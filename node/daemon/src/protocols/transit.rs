@@ -8,7 +8,7 @@ use claviger_server::{Connection, Session};
 use claviger_transit::{BODY_BYTES_MAX, Reply};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Incoming};
-use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
@@ -79,6 +79,13 @@ async fn reply(request: Request<Incoming>, session: &Session, counted: Arc<Count
     // The client would pass the answer on, in the belief that it holds only a token.
     if head.headers.get("x-vault-wrap-ttl").is_some_and(|time| !time.is_empty() && time != "0") {
         return Reply::error(400, "response wrapping is not supported");
+    }
+    // Ignoring it would give two namespaces the same keys.
+    let is_root = |name: &HeaderValue| matches!(name.to_str().map(|name| name.trim_matches('/')), Ok("" | "root"));
+    if !head.headers.get_all("x-vault-namespace").iter().all(is_root) {
+        let advice = "namespaces are not supported: unset VAULT_NAMESPACE, BAO_NAMESPACE or the header X-Vault-Namespace, \
+                      and give each team a mount of its own, as in /v1/TENANT/encrypt/KEY";
+        return Reply::error(400, advice);
     }
     let body = Limited::new(BodyLimit::new(tonic::body::Body::new(body), counted.clone()), BODY_BYTES_MAX);
     let body = match body.collect().await.map_err(|why| why.downcast_ref().map(Status::code)) {

@@ -11,6 +11,7 @@ use claviger_core::error::{Error, InternalError, InvalidRequest};
 use claviger_core::key::{KeyRecord, KeyVersion, LastUse};
 use claviger_core::material::Material;
 use claviger_core::name::KeyName;
+use claviger_core::policy::{Permit, action::GetKey};
 use claviger_core::record::{RecordKey, Table, Version, View};
 use claviger_core::sharded_map::ShardedMap;
 use claviger_core::time::UnixMs;
@@ -117,6 +118,18 @@ impl KeyCache {
 
     pub fn uses_waiting(&self) -> usize {
         self.uses.lock().len()
+    }
+
+    /// Does not read the disk if the key is cached.
+    pub fn has_label(
+        &self,
+        opened: &Opened,
+        view: &LedgerView,
+        permit: Permit<GetKey>,
+        label: (&str, &str),
+    ) -> Result<bool, Error> {
+        let key = self.key(opened, view, permit.key())?;
+        Ok(key.record.labels.iter().any(|(name, value)| (name.as_str(), value.as_str()) == label))
     }
 
     /// The key's state at `view`. The error tells that a key is absent, so the caller's rights must be checked first.

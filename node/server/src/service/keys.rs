@@ -17,6 +17,8 @@ use claviger_core::policy::{Action, Permit};
 use claviger_core::record::Version;
 
 const PERIOD_MS_MAX: u64 = 36_500 * DAY_MS;
+/// With the value `true`, Transit encrypts with the key only if it gets a context. Stored keys depend on this name.
+pub const DERIVED_LABEL: &str = "transit-derived";
 
 /// A key, and the version at which it was written.
 pub type KeyAt = (KeyRecord, Version);
@@ -74,6 +76,9 @@ impl Service {
         ctx.changes(subject::key_settings(&req.change));
         self.check_periods(req.change.rotation_period_ms, None)?;
         self.change::<UpdateKey, _>(ctx, req.name, req.request, |txn_ctx, permit, stamp, drbg| {
+            if let Some(labels) = &req.change.labels {
+                check_keeps_derived(txn_ctx, permit.key(), labels)?;
+            }
             decide::update_key(txn_ctx, permit, req.change.clone(), stamp, drbg)
         })
         .await
@@ -167,6 +172,24 @@ impl Service {
         Ok((key.ok_or(InvalidRequest::NotFound)?, reading.sequence(), decide::read_last_use(&txn_ctx, permit.key())?))
     }
 
+    /// True if the key has [`DERIVED_LABEL`]. False if it is absent or hidden from the caller: its use is then refused anyway. This
+    /// authorises nothing, so this node's own records are good enough if they have the key.
+    pub async fn is_derived(&self, ctx: &RequestContext, name: &KeyName) -> Result<bool, Error> {
+        let look = || -> Result<bool, Error> {
+            let (opened, view) = (self.seal.opened()?, self.ledger.view());
+            let permit = self.authorizer.authorise::<GetKey>(ctx.caller()?, name.clone(), &view, Some(&*opened))?;
+            opened.key_cache.has_label(&opened, &view, permit, (DERIVED_LABEL, "true"))
+        };
+        if let Ok(found) = look() {
+            return Ok(found);
+        }
+        ctx.freshness(ReadOptions::default()).await.inspect_err(|_| ctx.about(name))?;
+        match look() {
+            Err(Error::Denied | Error::InvalidRequest(InvalidRequest::NotFound)) => Ok(false),
+            found => found,
+        }
+    }
+
     pub async fn list_keys(&self, ctx: &RequestContext, req: ListRequest) -> Result<KeyPage, Error> {
         // A later page needs a current reading: an older one may lack the key that the page token names.
         let allow_stale_ms = if req.after.is_some() { 0 } else { req.read.allow_stale_ms };
@@ -181,4 +204,19 @@ impl Service {
         )?;
         Ok(KeyPage { keys: list.keys, next: list.next, sequence: reading.sequence() })
     }
+}
+
+/// New labels replace all old ones. Setting an unrelated label must not end a key's need for a context.
+fn check_keeps_derived(txn_ctx: &TxnContext<'_>, name: &KeyName, new: &Labels) -> Result<(), Error> {
+    let derived = |labels: &Labels| {
+        labels.iter().find(|(name, _)| name.as_str() == DERIVED_LABEL).map(|(_, value)| value.as_str() == "true")
+    };
+    if derived(new).is_none()
+        && decide::read_key(txn_ctx, name)?.is_some_and(|(key, _)| derived(&key.labels) == Some(true))
+    {
+        let why =
+            "must include transit-derived=true, or transit-derived=false to let Transit encrypt without a context";
+        return Err(InvalidRequest::BadField("labels", why).into());
+    }
+    Ok(())
 }

@@ -44,7 +44,7 @@ pub use crypto::{DecryptRequest, EncryptRequest, ReEncryptRequest};
 pub use data_keys::{DATA_KEY_BYTES_MIN, DataKey, DataKeyRequest, MessageKeyRequest, RANDOM_BYTES_MAX};
 pub use key_transfer::{ExportRequest, ImportRequest};
 pub use key_versions::VersionRequest;
-pub use keys::{CreateRequest, KeyAt, KeyPage, KeyRequest, ListRequest, UpdateRequest};
+pub use keys::{CreateRequest, DERIVED_LABEL, KeyAt, KeyPage, KeyRequest, ListRequest, UpdateRequest};
 pub use node_status::NodeView;
 pub use objects::NewObjectRequest;
 #[cfg(test)]

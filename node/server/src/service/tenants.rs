@@ -8,7 +8,7 @@ use claviger_core::decide::{self, UpdateTenantRequest};
 use claviger_core::error::Error;
 use claviger_core::key::TenantPolicy;
 use claviger_core::name::Segment;
-use claviger_core::policy::{Cluster, GetTenant, ListTenants};
+use claviger_core::policy::{Cluster, GetTenant, ListKeys, ListTenants};
 use claviger_core::record::TenantTag;
 
 /// Tenants per page.
@@ -36,6 +36,30 @@ impl Service {
         let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.env.clock.now());
         let (names, next) = decide::list_tenants(&txn_ctx, after, PAGE)?;
         Ok((names, next, reading.sequence()))
+    }
+
+    /// As [`Service::list_tenants`]. A caller without that right gets the tenants in which it has rights to keys, on one page.
+    pub async fn list_visible_tenants(
+        &self,
+        ctx: &RequestContext,
+        after: TenantTag,
+    ) -> Result<(Vec<Segment>, Option<TenantTag>), Error> {
+        match self.list_tenants(ctx, after).await {
+            Err(Error::Denied) => {}
+            all => return all.map(|(names, next, _)| (names, next)),
+        }
+        let (caller, reading) = (ctx.caller()?, ctx.reading(ReadOptions::default()).await?);
+        let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.env.clock.now());
+        let grants = decide::read_role(&txn_ctx, caller.identity())?.into_iter().flat_map(|(role, _)| role.grants);
+        let mut names: Vec<Segment> = grants.map(|grant| grant.tenant).collect();
+        names.sort_unstable();
+        names.dedup();
+        names.retain(|tenant| self.permit::<ListKeys>(caller, tenant.clone(), &reading).is_ok());
+        if names.is_empty() {
+            return Err(Error::Denied);
+        }
+        ctx.rests_on(&reading);
+        Ok((names, None))
     }
 
     pub async fn get_tenant(
