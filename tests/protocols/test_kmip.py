@@ -12,6 +12,8 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from kmip.core import enums
 from kmip.core.enums import Operation as Op
+from kmip.pie import objects
+from kmip.pie.client import ProxyKmipClient
 from ttlv import Response, exchange, item, message, raw
 
 Ask = Callable[..., Response]
@@ -75,6 +77,19 @@ def test_pg_tde_gets_a_key_that_it_never_activates_and_names_stay_unique(ask: As
     ask(register(key, named("principal")))
     assert ask(register(os.urandom(16), named("principal"))).reasons == ["INVALID_FIELD"]
     assert ask(locate(named("principal")), GET).key_material == key
+
+
+def test_pykmip_registers_many_objects_without_a_name(node: Node, tenant: str, ask: Ask):
+    kinds = (
+        lambda value: objects.SymmetricKey(AES, 256, value),
+        lambda value: objects.SecretData(value, enums.SecretDataType.PASSWORD),
+        lambda value: objects.OpaqueObject(value, enums.OpaqueDataType.NONE),
+        objects.X509Certificate,
+    )
+    with ProxyKmipClient("127.0.0.1", node.kmip, cert=node.cert, key=node.key, ca=node.ca) as client:
+        stored = {client.register(kind(value)): value for kind in kinds for value in (os.urandom(32), os.urandom(32))}
+        assert len(stored) == 8 and all(client.get(uid).value == value for uid, value in stored.items())
+    assert ask(locate(named("Symmetric Key"))).unique_identifier == next(iter(stored))
 
 
 def test_ceph_finds_a_key_that_an_operator_has_made(node: Node, tenant: str, ask: Ask):

@@ -36,6 +36,10 @@ impl Operation {
     }
 }
 
+/// PyKMIP registers an object under one of these if its caller gave no name. If that name is taken, the object gets none.
+const PYKMIP_DEFAULT_NAMES: [&str; 7] =
+    ["Symmetric Key", "Public Key", "Private Key", "Split Key", "X.509 Certificate", "Secret Data", "Opaque Object"];
+
 pub(crate) type Payload = Result<Vec<Item>>;
 
 /// What the operations of one request share.
@@ -118,10 +122,26 @@ impl Batch<'_> {
 
     async fn register(&mut self, req: &Item) -> Payload {
         let mut new = attributes::template(req, self.session.now())?;
+        let mut unnamed = None;
+        if matches!(&new.metadata.names[..], [name] if PYKMIP_DEFAULT_NAMES.contains(&name.as_str())) {
+            let mut new = new.clone();
+            new.metadata.names.clear();
+            let material = managed_object::split(req, &mut new.spec)?;
+            unnamed = Some((new, material));
+        }
         let material = managed_object::split(req, &mut new.spec)?;
         let (object, _) = call!(self.session, RegisterObject, |service, ctx| {
             let tenant = service.object_tenant(ctx, self.user).await?;
-            service.register_object(ctx, (NewObjectRequest { tenant, new, request: None }, material)).await
+            let register = |new, material| {
+                service
+                    .register_object(ctx, (NewObjectRequest { tenant: tenant.clone(), new, request: None }, material))
+            };
+            match (register(new, material).await, unnamed) {
+                (Err(Error::InvalidRequest(InvalidRequest::AlreadyExists)), Some((new, material))) => {
+                    register(new, material).await
+                }
+                (done, _) => done,
+            }
         })?;
         self.placeholder = Some(object.path.id);
         Ok(vec![identifier(object.path.id)])
