@@ -1,12 +1,14 @@
 """Google's client for Cloud KMS, and Tink on top of it."""
 
+import re
+import time
 from pathlib import Path
 
 import google_crc32c
 import grpc
 import pytest
 import tink
-from conftest import Node
+from conftest import Node, run
 from google.api_core import exceptions
 from google.cloud import kms
 from tink.integration import gcpkms
@@ -15,8 +17,9 @@ Client = kms.KeyManagementServiceClient
 SYMMETRIC = dict(purpose="ENCRYPT_DECRYPT")
 
 
-def client_of(node: Node) -> Client:
-    tls = grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in (node.ca, node.key, node.cert)))
+def client_of(node: Node, who: str = "app") -> Client:
+    files = node.ca, node.tls / f"{who}.key", node.tls / f"{who}.pem"
+    tls = grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in files))
     channel = grpc.secure_channel(f"127.0.0.1:{node.grpc}", tls)
     return Client(transport=Client.get_transport_class("grpc")(channel=channel))
 
@@ -67,11 +70,79 @@ def test_lists_in_pages_and_labels(node: Node, tenant: str, client: Client, ring
     ids = lambda call, parent: sorted(one.name.split("/")[-1] for one in call(dict(parent=parent, page_size=2)))
     assert ids(client.list_crypto_keys, ring) == ["a", "b", "k"]
     assert ids(client.list_crypto_keys, ring.replace("shop", "default")) == ["plain"]
+    for size in (0, 1):
+        assert {page.total_size for page in client.list_crypto_keys(dict(parent=ring, page_size=size)).pages} == {3}
     assert ids(client.list_crypto_key_versions, name) == list("12345")
     client.update_crypto_key(crypto_key=dict(name=name, labels=dict(env="prod")), update_mask=dict(paths=["labels"]))
     assert client.get_crypto_key(name=name).labels == dict(env="prod")
     node.admin("key", "disable", f"tenants/{tenant}/keys/shop.k", "--version", "2")
     assert client.get_crypto_key_version(name=f"{name}/cryptoKeyVersions/2").state.name == "DISABLED"
+
+
+def test_the_next_rotation_is_at_the_time_given(client: Client, ring: str):
+    now, day = int(time.time()), 86400
+    schedule = dict(rotation_period=dict(seconds=30 * day), next_rotation_time=dict(seconds=now + day))
+    name = client.create_crypto_key(parent=ring, crypto_key_id="k", crypto_key=SYMMETRIC | schedule).name
+    assert client.get_crypto_key(name=name).next_rotation_time.timestamp() == now + day
+    update = lambda *paths, **key: client.update_crypto_key(crypto_key=dict(key, name=name), update_mask=dict(paths=paths))
+    move = lambda to: update("next_rotation_time", next_rotation_time=dict(seconds=to)).next_rotation_time.timestamp()
+    assert move(now + 40 * day) == now + 40 * day
+    assert now <= move(now - 9 * day) <= time.time()
+    assert update(*schedule, **schedule).next_rotation_time.timestamp() == now + day
+    with pytest.raises(exceptions.InvalidArgument, match="together with rotation_period"):
+        update("next_rotation_time")
+    assert update(*schedule).next_rotation_time is None
+    with pytest.raises(exceptions.InvalidArgument, match="needs a rotation_period"):
+        move(now + day)
+
+
+def test_a_manager_disables_and_destroys_and_an_administrator_takes_it_back(node: Node, tenant: str, client: Client, name: str):
+    admin, ours = client_of(node, "me"), f"tenants/{tenant}/keys/shop.k"
+    made = client.encrypt(name=name, plaintext=b"text")
+    first, second = made.name, client.create_crypto_key_version(parent=name, crypto_key_version={}).name
+    turn = lambda who, state: who.update_crypto_key_version(
+        crypto_key_version=dict(name=first, state=state), update_mask=dict(paths=["state"])
+    ).state.name
+    assert turn(client, "DISABLED") == "DISABLED"
+    with pytest.raises(exceptions.FailedPrecondition):
+        client.decrypt(name=name, ciphertext=made.ciphertext)
+    with pytest.raises(exceptions.FailedPrecondition, match="primary"):
+        client.destroy_crypto_key_version(name=second)
+    for version in (first, second):
+        gone = client.destroy_crypto_key_version(name=version)
+        assert gone.state.name == "DESTROY_SCHEDULED" and gone.destroy_time.timestamp() > time.time() + 29 * 86400
+    for denied in (lambda: client.restore_crypto_key_version(name=first), lambda: turn(client, "ENABLED")):
+        with pytest.raises(exceptions.PermissionDenied):
+            denied()
+    assert admin.restore_crypto_key_version(name=first).state.name == "DISABLED"
+    node.admin("key", "disable", ours)
+    with pytest.raises(exceptions.FailedPrecondition, match="claviger key enable"):
+        turn(admin, "ENABLED")
+    node.admin("key", "enable", ours)
+    assert turn(admin, "ENABLED") == "ENABLED"
+    assert client.decrypt(name=name, ciphertext=made.ciphertext).plaintext == b"text"
+
+
+def test_random_bytes(client: Client, tenant: str):
+    request = dict(location=f"projects/{tenant}/locations/global", length_bytes=1024, protection_level="SOFTWARE")
+    one, other = client.generate_random_bytes(request), client.generate_random_bytes(request)
+    assert len(one.data) == 1024 and one.data != other.data and one.data_crc32c == google_crc32c.value(one.data)
+
+
+def test_every_other_call_names_a_command(client: Client):
+    """An empty request fails for another reason where the call is served."""
+    calls = [name for name, member in vars(type(client.transport)).items() if isinstance(member, property)]
+    commands = set()
+    for call in set(calls) - {"grpc_channel", "operations_client", "kind"}:
+        with pytest.raises(exceptions.GoogleAPICallError) as failed:
+            getattr(client, call)({})
+        if failed.type is exceptions.MethodNotImplemented:
+            named = re.findall("`claviger ([a-z ]+)`", failed.value.message)
+            assert named, call
+            commands.update(named)
+    assert {"sign", "key import", "role grant"} <= commands
+    for command in commands:
+        run("claviger", *command.split(), "--help")
 
 
 def test_refusals(client: Client, tenant: str, ring: str, name: str):
@@ -84,6 +155,11 @@ def test_refusals(client: Client, tenant: str, ring: str, name: str):
         ("valid name", client.create_crypto_key, new("Capital")),
         ("purpose", client.create_crypto_key, new(purpose="MAC")),
         ("protection_level", client.create_crypto_key, new(version_template=dict(protection_level="HSM"))),
+        ("length_bytes", client.generate_random_bytes, dict(length_bytes=1025)),
+        ("length_bytes", client.generate_random_bytes, dict(length_bytes=-1)),
+        ("SOFTWARE", client.generate_random_bytes, dict(length_bytes=8, protection_level="HSM")),
+        ("must name a version", client.destroy_crypto_key_version, dict(name=name)),
+        ("page_token", client.list_crypto_keys, dict(parent=ring, page_token="0.x")),
         ("filter", client.list_crypto_keys, dict(parent=ring, filter="labels.env=prod")),
     ]:
         with pytest.raises(exceptions.InvalidArgument, match=word):
@@ -92,5 +168,3 @@ def test_refusals(client: Client, tenant: str, ring: str, name: str):
         client.get_crypto_key(name=f"{ring}/cryptoKeys/new")
     with pytest.raises(exceptions.PermissionDenied):
         client.encrypt(name=name.replace(tenant, "other"), plaintext=b"text")
-    with pytest.raises(exceptions.MethodNotImplemented):
-        client.mac_sign(name=name, data=b"text")

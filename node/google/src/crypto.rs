@@ -1,4 +1,4 @@
-//! Encrypt and Decrypt, with checksums in both directions.
+//! Encrypt, Decrypt and random bytes, with checksums in both directions.
 
 use crate::keys::{NOT_SYMMETRIC, ONLY_NEWEST, SOFTWARE};
 use crate::names::KeyPath;
@@ -7,7 +7,7 @@ use claviger_core::ciphertext::{Ciphertext, Context, PLAINTEXT_BYTES_MAX};
 use claviger_core::crypto::sha256;
 use claviger_core::error::InvalidRequest::{self, BadField, FieldTooLong};
 use claviger_core::secret::SecretBytes;
-use claviger_server::service::{DecryptRequest, EncryptRequest, ReadOptions};
+use claviger_server::service::{DecryptRequest, EncryptRequest, RANDOM_BYTES_MAX, ReadOptions};
 use claviger_server::{Session, call};
 
 pub async fn encrypt(session: &Session, req: v1::EncryptRequest) -> Answer<v1::EncryptResponse> {
@@ -58,6 +58,23 @@ pub async fn decrypt(session: &Session, req: v1::DecryptRequest) -> Answer<v1::D
             used_primary: done.is_primary,
             protection_level: SOFTWARE,
         })
+    })
+}
+
+pub async fn generate_random_bytes(
+    session: &Session,
+    req: v1::GenerateRandomBytesRequest,
+) -> Answer<v1::GenerateRandomBytesResponse> {
+    call!(session, GenerateRandomBytes, |service, ctx| {
+        if ![0, SOFTWARE].contains(&req.protection_level) {
+            let why = "must be SOFTWARE: as for `claviger random`, the bytes come from the node, not from an HSM";
+            return Err(BadField("protection_level", why).into());
+        }
+        let Ok(length @ 1..=RANDOM_BYTES_MAX) = usize::try_from(req.length_bytes) else {
+            return Err(BadField("length_bytes", "must be from 1 to 1,024").into());
+        };
+        let data = service.generate_random_bytes(ctx, length).await?.expose_owned();
+        Ok(v1::GenerateRandomBytesResponse { data_crc32c: checksum(&data), data })
     })
 }
 

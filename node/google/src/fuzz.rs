@@ -14,6 +14,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         purpose: 1,
         labels: [("env".into(), "prod".into())].into(),
         rotation_period,
+        next_rotation_time: Some(prost_types::Timestamp { seconds: 1_800_000_000, nanos: 1 }),
         ..Default::default()
     };
     let request = |ring| v1::CreateCryptoKeyRequest {

@@ -7,7 +7,9 @@ use claviger_core::error::InvalidRequest::{self, BadField};
 use claviger_core::key::{Algorithm, KeyRecord, KeyState, KeyVersion, LABELS_MAX, Labels, VersionState};
 use claviger_core::name::Digest;
 use claviger_core::time::UnixMs;
-use claviger_server::service::{CreateRequest, KeyRequest, ListRequest, ReadOptions, UpdateRequest};
+use claviger_server::service::{
+    CreateRequest, KeyPage, KeyRequest, ListRequest, ReadOptions, UpdateRequest, VersionRequest,
+};
 use claviger_server::{Session, call};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -21,10 +23,19 @@ const DESTROYED: i32 = 3;
 const DESTROY_SCHEDULED: i32 = 4;
 
 const PAGE_MAX: usize = 256;
+/// About 10,000 keys. A larger tenant gets no `total_size`, so that its first page still arrives in time.
+const COUNTED_PAGES_MAX: usize = 40;
+/// The end of the year 9999, where the range of a protobuf Timestamp ends.
+const TIMESTAMP_SECONDS_MAX: i64 = 253_402_300_799;
 
 pub const NOT_SYMMETRIC: InvalidRequest = InvalidRequest::Unmet("only AES keys are served through Google's API");
 pub const ONLY_NEWEST: InvalidRequest =
     InvalidRequest::Unmet("the newest version is always the primary one, and only it encrypts");
+const KEY_DISABLED: InvalidRequest =
+    InvalidRequest::Unmet("the whole key is disabled: an administrator runs `claviger key enable` first");
+const RETIRED: InvalidRequest = InvalidRequest::Unmet(
+    "this version is retired: an administrator lowers `claviger key update --min-decrypt-version` first",
+);
 const BAD_TOKEN: InvalidRequest = BadField("page_token", "must be that of the page before");
 
 type Parsed<T> = Result<T, InvalidRequest>;
@@ -48,12 +59,6 @@ pub async fn create_crypto_key(session: &Session, req: v1::CreateCryptoKeyReques
 pub fn create_request(req: v1::CreateCryptoKeyRequest) -> Parsed<(KeyPath, CreateRequest)> {
     let (path, key) = (Ring::parse(&req.parent)?.key(&req.crypto_key_id)?, req.crypto_key.unwrap_or_default());
     let template = key.version_template.unwrap_or_default();
-    if key.next_rotation_time.is_some() {
-        return Err(BadField(
-            "next_rotation_time",
-            "cannot be chosen: leave it out, and it follows from rotation_period",
-        ));
-    }
     if key.purpose != ENCRYPT_DECRYPT {
         return Err(BadField("purpose", "must be ENCRYPT_DECRYPT"));
     }
@@ -68,6 +73,7 @@ pub fn create_request(req: v1::CreateCryptoKeyRequest) -> Parsed<(KeyPath, Creat
     ])?;
     let options = KeyOptions {
         rotation_period_ms: milliseconds("rotation_period", key.rotation_period)?,
+        next_rotation: next_rotation(&key)?,
         destroy_wait_ms: milliseconds("destroy_scheduled_duration", key.destroy_scheduled_duration)?,
         ..KeyOptions::default()
     };
@@ -96,32 +102,69 @@ pub async fn get_crypto_key(session: &Session, req: v1::GetRequest) -> Answer<v1
 /// Keys of other rings are left out of a page, so it may be empty although more follow.
 pub async fn list_crypto_keys(session: &Session, req: v1::ListRequest) -> Answer<v1::ListCryptoKeysResponse> {
     call!(session, ListKeys, |service, ctx| {
-        let (ring, (limit, after)) = (Ring::parse(&req.parent)?, page::<Digest>(&req)?);
-        let ours = ListRequest {
-            tenant: ring.tenant.clone(),
-            limit,
-            after: after.map(|tag| tag.0),
-            read: ReadOptions::default(),
+        let (ring, (limit, token)) = (Ring::parse(&req.parent)?, page::<KeysToken>(&req)?);
+        let read = |limit, after| {
+            service
+                .list_keys(ctx, ListRequest { tenant: ring.tenant.clone(), limit, after, read: ReadOptions::default() })
         };
-        let page = service.list_keys(ctx, ours).await?;
-        let keys = page.keys.iter().filter(|(key, _)| key.algorithm == Algorithm::Aes256Gcm);
-        Ok(v1::ListCryptoKeysResponse {
-            crypto_keys: keys.filter_map(|(key, _)| Some(key_out(&ring.find(&key.name)?, key))).collect(),
-            next_page_token: page.next.map(|tag| Digest(tag).to_string()).unwrap_or_default(),
-        })
+        let page = read(limit, token.as_ref().map(|token| token.after.0)).await?;
+        let crypto_keys: Vec<_> = in_ring(&ring, &page).map(|(path, key)| key_out(&path, key)).collect();
+        let total_size = match token {
+            Some(token) => token.total_size,
+            None => {
+                let (mut count, mut next) = (crypto_keys.len(), page.next);
+                for _ in 0..COUNTED_PAGES_MAX {
+                    let Some(after) = next else { break };
+                    let more = read(PAGE_MAX, Some(after)).await?;
+                    (count, next) = (count + in_ring(&ring, &more).count(), more.next);
+                }
+                if next.is_none() { count as i32 } else { 0 }
+            }
+        };
+        let next_page_token = page.next.map(|tag| format!("{}.{total_size}", Digest(tag))).unwrap_or_default();
+        Ok(v1::ListCryptoKeysResponse { crypto_keys, next_page_token, total_size })
     })
+}
+
+fn in_ring<'a>(ring: &'a Ring, page: &'a KeyPage) -> impl Iterator<Item = (KeyPath, &'a KeyRecord)> {
+    let keys = page.keys.iter().filter(|(key, _)| key.algorithm == Algorithm::Aes256Gcm);
+    keys.filter_map(|(key, _)| Some((ring.find(&key.name)?, key)))
+}
+
+/// Carries the count along, so that only the first page reads the whole tenant.
+struct KeysToken {
+    after: Digest,
+    total_size: i32,
+}
+
+impl std::str::FromStr for KeysToken {
+    type Err = ();
+
+    /// A token of 0.2.0 has no count.
+    fn from_str(text: &str) -> Result<KeysToken, ()> {
+        let (after, total_size) = text.split_once('.').unwrap_or((text, "0"));
+        Ok(KeysToken { after: after.parse().map_err(drop)?, total_size: total_size.parse().map_err(drop)? })
+    }
 }
 
 pub async fn update_crypto_key(session: &Session, req: v1::UpdateCryptoKeyRequest) -> Answer<v1::CryptoKey> {
     let (key, mut change) = (req.crypto_key.unwrap_or_default(), UpdateKeyRequest::default());
+    let mut clears_time = false;
     for field in req.update_mask.unwrap_or_default().paths {
         match field.as_str() {
             "labels" => change.labels = Some(labels(&key)?),
             "rotation_period" => {
                 change.rotation_period_ms = milliseconds("rotation_period", key.rotation_period)?.or(Some(0))
             }
-            _ => return Err(BadField("update_mask", "may name labels and rotation_period").into()),
+            "next_rotation_time" => {
+                change.next_rotation = next_rotation(&key)?;
+                clears_time = change.next_rotation.is_none();
+            }
+            _ => return Err(BadField("update_mask", "may name labels, rotation_period and next_rotation_time").into()),
         }
+    }
+    if clears_time && change.rotation_period_ms.is_none() {
+        return Err(BadField("next_rotation_time", "can only be cleared together with rotation_period").into());
     }
     let path = KeyPath::parse(&key.name)?;
     let ours = UpdateRequest { name: get(session, &path).await?.name, change, request: None };
@@ -145,9 +188,52 @@ pub async fn create_crypto_key_version(
 }
 
 pub async fn get_crypto_key_version(session: &Session, req: v1::GetRequest) -> Answer<v1::CryptoKeyVersion> {
-    let (path, number) = KeyPath::with_version(&req.name)?;
+    let (path, number, key) = get_version(session, &req.name).await?;
+    numbered_out(&path, &key, number)
+}
+
+async fn get_version(session: &Session, name: &str) -> Answer<(KeyPath, u32, KeyRecord)> {
+    let (path, number) = KeyPath::with_version(name)?;
     let (number, key) = (number.ok_or(BadField("name", "must name a version"))?, get(session, &path).await?);
-    Ok(version_out(&path, &key, key.version(number).ok_or(InvalidRequest::NotFound)?))
+    key.version(number).ok_or(InvalidRequest::NotFound)?;
+    Ok((path, number, key))
+}
+
+pub async fn update_crypto_key_version(
+    session: &Session,
+    req: v1::UpdateCryptoKeyVersionRequest,
+) -> Answer<v1::CryptoKeyVersion> {
+    if req.update_mask.unwrap_or_default().paths != ["state"] {
+        return Err(BadField("update_mask", "must name state, and nothing else").into());
+    }
+    let version = req.crypto_key_version.unwrap_or_default();
+    let (path, number, key) = get_version(session, &version.name).await?;
+    let ours = VersionRequest { name: key.name, version: Some(number), request: None };
+    let (key, _) = match version.state {
+        // In these two cases the version would be enabled, and still not work.
+        ENABLED if key.state != KeyState::Enabled => return Err(KEY_DISABLED.into()),
+        ENABLED if number < key.min_decrypt => return Err(RETIRED.into()),
+        ENABLED => call!(session, EnableKeyVersion, |service, ctx| service.enable_key_version(ctx, ours).await)?,
+        DISABLED => call!(session, DisableKeyVersion, |service, ctx| service.disable_key_version(ctx, ours).await)?,
+        _ => return Err(BadField("state", "must be ENABLED or DISABLED").into()),
+    };
+    numbered_out(&path, &key, number)
+}
+
+pub async fn destroy_crypto_key_version(session: &Session, req: v1::GetRequest) -> Answer<v1::CryptoKeyVersion> {
+    let (path, number, key) = get_version(session, &req.name).await?;
+    let ours = VersionRequest { name: key.name, version: Some(number), request: None };
+    let (key, _) = call!(session, DestroyKeyVersion, |service, ctx| {
+        service.destroy_key_version_including_last(ctx, ours).await
+    })?;
+    numbered_out(&path, &key, number)
+}
+
+pub async fn restore_crypto_key_version(session: &Session, req: v1::GetRequest) -> Answer<v1::CryptoKeyVersion> {
+    let (path, number, key) = get_version(session, &req.name).await?;
+    let ours = VersionRequest { name: key.name, version: Some(number), request: None };
+    let (key, _) = call!(session, RestoreKeyVersion, |service, ctx| service.restore_key_version(ctx, ours).await)?;
+    numbered_out(&path, &key, number)
 }
 
 pub async fn list_crypto_key_versions(
@@ -206,6 +292,14 @@ fn milliseconds(field: &'static str, given: Option<prost_types::Duration>) -> Pa
     given.map(|given| ms(given).ok_or(BadField(field, "must be between 24 hours and 100 years"))).transpose()
 }
 
+fn next_rotation(key: &v1::CryptoKey) -> Parsed<Option<UnixMs>> {
+    let Some(at) = key.next_rotation_time else { return Ok(None) };
+    if !(0..=TIMESTAMP_SECONDS_MAX).contains(&at.seconds) || !(0..1_000_000_000).contains(&at.nanos) {
+        return Err(BadField("next_rotation_time", "must be in the years 1970 to 9999"));
+    }
+    Ok(Some(UnixMs(at.seconds as u64 * 1_000 + at.nanos as u64 / 1_000_000)))
+}
+
 fn time(at: UnixMs) -> Option<prost_types::Timestamp> {
     UNIX_EPOCH.checked_add(Duration::from_millis(at.0)).map(Into::into)
 }
@@ -227,6 +321,10 @@ fn key_out(path: &KeyPath, key: &KeyRecord) -> v1::CryptoKey {
         destroy_scheduled_duration: duration(key.policy.destroy_wait_ms),
         ..Default::default()
     }
+}
+
+fn numbered_out(path: &KeyPath, key: &KeyRecord, number: u32) -> Answer<v1::CryptoKeyVersion> {
+    Ok(version_out(path, key, key.version(number).ok_or(InvalidRequest::NotFound)?))
 }
 
 fn version_out(path: &KeyPath, key: &KeyRecord, version: &KeyVersion) -> v1::CryptoKeyVersion {

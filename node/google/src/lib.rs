@@ -8,6 +8,7 @@ mod crypto;
 pub mod fuzz;
 mod keys;
 mod names;
+mod unserved;
 
 #[allow(clippy::all, reason = "generated code")]
 pub mod v1 {
@@ -19,6 +20,7 @@ use claviger_server::{CallFailed, Session};
 use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
+use unserved::{Explained, IAM, KMS, LOCATIONS, OPERATIONS};
 use v1::key_management_service_server::{KeyManagementService, KeyManagementServiceServer};
 
 /// The longest request has 64 KiB each of ciphertext and additional data.
@@ -26,9 +28,14 @@ const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
 type Answer<T> = Result<T, CallFailed>;
 
-/// Adds Google's service to the routes of the callers' listener. Its other RPCs answer `UNIMPLEMENTED`.
+/// Adds Google's service to the routes of the callers' listener.
 pub fn add_to(routes: Routes, service: Arc<Service>) -> Routes {
-    routes.add_service(KeyManagementServiceServer::new(GoogleApi(service)).max_decoding_message_size(MESSAGE_BYTES_MAX))
+    let server = KeyManagementServiceServer::new(GoogleApi(service)).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    routes
+        .add_service(Explained::<KMS>(server.clone()))
+        .add_service(Explained::<IAM>(server.clone()))
+        .add_service(Explained::<LOCATIONS>(server.clone()))
+        .add_service(Explained::<OPERATIONS>(server))
 }
 
 struct GoogleApi(Arc<Service>);
@@ -49,6 +56,7 @@ macro_rules! rpcs {
 rpcs! {
     crypto::encrypt(EncryptRequest) -> EncryptResponse;
     crypto::decrypt(DecryptRequest) -> DecryptResponse;
+    crypto::generate_random_bytes(GenerateRandomBytesRequest) -> GenerateRandomBytesResponse;
     keys::create_key_ring(CreateKeyRingRequest) -> KeyRing;
     keys::get_key_ring(GetRequest) -> KeyRing;
     keys::create_crypto_key(CreateCryptoKeyRequest) -> CryptoKey;
@@ -59,4 +67,7 @@ rpcs! {
     keys::get_crypto_key_version(GetRequest) -> CryptoKeyVersion;
     keys::list_crypto_key_versions(ListRequest) -> ListCryptoKeyVersionsResponse;
     keys::update_crypto_key_primary_version(UpdateCryptoKeyPrimaryVersionRequest) -> CryptoKey;
+    keys::update_crypto_key_version(UpdateCryptoKeyVersionRequest) -> CryptoKeyVersion;
+    keys::destroy_crypto_key_version(GetRequest) -> CryptoKeyVersion;
+    keys::restore_crypto_key_version(GetRequest) -> CryptoKeyVersion;
 }

@@ -117,6 +117,7 @@ pub async fn configure(session: &Session, name: KeyName, fields: &mut Fields) ->
         new => new.map(|new| with_min_encryption(key.labels.clone(), new)),
     };
     let change = UpdateKeyRequest {
+        next_rotation: None,
         // All labels are replaced, so a change since they were read must not be lost.
         expected: labels.is_some().then_some(version),
         labels,

@@ -40,7 +40,8 @@ pub fn key_settings(update: &UpdateKeyRequest) -> Vec<String> {
     let lowest = update.min_decrypt.map(|number| setting("min_decrypt_version", Some(number.into())));
     let period = update.rotation_period_ms.map(|ms| days("rotation_period", ms));
     let protection = update.protected.map(|on| format!("set deletion_protected {on}"));
-    [labels, lowest, period, protection].into_iter().flatten().collect()
+    let next = update.next_rotation.map(|_| "set next_rotation_time".to_owned());
+    [labels, lowest, period, next, protection].into_iter().flatten().collect()
 }
 
 /// As [`key_settings`], for a tenant.
@@ -53,7 +54,8 @@ pub fn tenant_settings(update: &UpdateTenantRequest) -> Vec<String> {
 
 /// Every text of [`key_settings`] and [`tenant_settings`].
 pub fn settings() -> impl Iterator<Item = String> {
-    let plain = ["set labels", "set deletion_protected true", "set deletion_protected false"].map(str::to_owned);
+    let plain = ["set labels", "set next_rotation_time", "set deletion_protected true", "set deletion_protected false"]
+        .map(str::to_owned);
     let numbers = |field| (0..=NUMBER_MAX).map(Some).chain([None]).map(move |number| setting(field, number));
     let fields = ["min_decrypt_version", "rotation_period_days", "destroy_scheduled_duration_days", "keys_max"];
     plain.into_iter().chain(fields.into_iter().flat_map(numbers))

@@ -18,6 +18,8 @@ pub enum VersionChange {
     Disable,
     /// The wait begins at this time.
     Destroy(UnixMs),
+    /// As `Destroy`, but also accepts the primary version once all others are destroyed or scheduled.
+    DestroyIncludingLast(UnixMs),
     Restore,
 }
 
@@ -31,7 +33,9 @@ impl VersionChange {
             (_, DestroyScheduled(at)) => Err(InvalidRequest::DestroyScheduled(at)),
             (VersionChange::Enable, Enabled | Disabled) => Ok(Enabled),
             (VersionChange::Disable, Enabled | Disabled) => Ok(Disabled),
-            (VersionChange::Destroy(from), Enabled | Disabled) => Ok(DestroyScheduled(from.plus_ms(wait_ms))),
+            (VersionChange::Destroy(from) | VersionChange::DestroyIncludingLast(from), Enabled | Disabled) => {
+                Ok(DestroyScheduled(from.plus_ms(wait_ms)))
+            }
             (VersionChange::Restore, Enabled | Disabled) => {
                 Err(InvalidRequest::Unmet("there is no scheduled destruction to take back"))
             }
@@ -49,11 +53,14 @@ pub fn change_versions<A: Action<On = KeyName>>(
 ) -> Result<Decision<KeyRecord>, Error> {
     let ((mut key, _), mut draft) = (present(txn_ctx, &permit)?, Draft::by(txn_ctx, &permit));
     let mut wait_ms = key.policy.destroy_wait_ms;
-    if let VersionChange::Destroy(_) = change {
+    if let VersionChange::Destroy(_) | VersionChange::DestroyIncludingLast(_) = change {
         if key.policy.protected {
             return Err(InvalidRequest::Protected.into());
         }
-        if number == Some(key.primary) {
+        let mut others = key.versions.iter().filter(|version| version.number != key.primary);
+        let ends_key = matches!(change, VersionChange::DestroyIncludingLast(_))
+            && others.all(|version| version.state.is_scheduled() || version.state.is_destroyed());
+        if number == Some(key.primary) && !ends_key {
             return Err(InvalidRequest::Unmet(PRIMARY).into());
         }
         draft.rely(&txn_ctx.keyring.tenant_record(&key.name.tenant));

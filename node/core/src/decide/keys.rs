@@ -39,6 +39,8 @@ pub struct CreateKeyRequest {
 pub struct KeyOptions {
     /// 0 for no rotation.
     pub rotation_period_ms: Option<u64>,
+    /// The first rotation of a generated key. None: after one period.
+    pub next_rotation: Option<UnixMs>,
     pub destroy_wait_ms: Option<u64>,
     pub protected: bool,
     pub exportable: bool,
@@ -56,6 +58,7 @@ pub struct UpdateKeyRequest {
     pub min_decrypt: Option<u32>,
     /// 0 ends the rotation by schedule.
     pub rotation_period_ms: Option<u64>,
+    pub next_rotation: Option<UnixMs>,
     pub protected: Option<bool>,
     /// Refuses unless the key's record has this version.
     pub expected: Option<Version>,
@@ -73,8 +76,10 @@ pub fn create_key(
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
     let mut draft = Draft::by(txn_ctx, &permit);
+    let next_rotation = req.options.next_rotation;
     let mut key = new_key(txn_ctx, &mut draft, permit.key(), req, drbg)?;
     generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.date(), drbg)?;
+    move_rotation(&mut key, next_rotation, txn_ctx.date())?;
     written(draft, txn_ctx, key, metadata, drbg)
 }
 
@@ -126,6 +131,15 @@ fn rotation(is_harmless: bool, since: UnixMs, period_ms: u64) -> Result<Option<R
         return Err(InvalidRequest::BadField("rotation_period", why));
     }
     Ok(Rotation::starting(since, period_ms))
+}
+
+/// A time in the past becomes `now`: the rotation is due, but not overdue.
+fn move_rotation(key: &mut KeyRecord, next: Option<UnixMs>, now: UnixMs) -> Result<(), InvalidRequest> {
+    if let Some(next) = next {
+        let no_period = InvalidRequest::BadField("next_rotation_time", "needs a rotation_period");
+        key.policy.rotation.as_mut().ok_or(no_period)?.next = next.max(now);
+    }
+    Ok(())
 }
 
 /// Adds a version, and makes it or the key's next version the primary one. Older versions still decrypt.
@@ -235,6 +249,7 @@ pub fn update_key(
         let is_harmless = key.algorithm == Algorithm::Aes256Gcm || key.next_version().is_some();
         key.policy.rotation = rotation(is_harmless, since, period_ms)?;
     }
+    move_rotation(&mut key, req.next_rotation, txn_ctx.date())?;
     if let Some(protected) = req.protected {
         if protected && key.versions.iter().any(|version| version.state.is_scheduled()) {
             return Err(InvalidRequest::Unmet(

@@ -168,6 +168,7 @@ fn refuses_an_update_of_a_key_that_moved_on() {
                 expected: Some(expected),
                 protected: None,
                 rotation_period_ms: None,
+                next_rotation: None,
             },
         );
         let decision =

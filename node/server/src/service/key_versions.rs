@@ -6,6 +6,7 @@ use claviger_core::decide::{self, VersionChange};
 use claviger_core::error::Error;
 use claviger_core::name::KeyName;
 use claviger_core::policy::{Action, DestroyKeyVersion, DisableKeyVersion, EnableKeyVersion, RestoreKeyVersion};
+use claviger_core::time::UnixMs;
 
 pub struct VersionRequest {
     pub name: KeyName,
@@ -27,8 +28,25 @@ impl Service {
         self.change_versions::<RestoreKeyVersion>(ctx, req, VersionChange::Restore).await
     }
 
-    /// Schedules the destruction.
     pub async fn destroy_key_version(&self, ctx: &RequestContext, req: VersionRequest) -> Result<KeyAt, Error> {
+        self.schedule_destruction(ctx, req, VersionChange::Destroy).await
+    }
+
+    /// For protocols that can only destroy a key version by version.
+    pub async fn destroy_key_version_including_last(
+        &self,
+        ctx: &RequestContext,
+        req: VersionRequest,
+    ) -> Result<KeyAt, Error> {
+        self.schedule_destruction(ctx, req, VersionChange::DestroyIncludingLast).await
+    }
+
+    async fn schedule_destruction(
+        &self,
+        ctx: &RequestContext,
+        req: VersionRequest,
+        change: fn(UnixMs) -> VersionChange,
+    ) -> Result<KeyAt, Error> {
         ctx.about(&req.name);
         drop(self.permit::<DestroyKeyVersion>(
             ctx.caller()?,
@@ -36,7 +54,7 @@ impl Service {
             &ctx.reading(ReadOptions::default()).await?,
         )?);
         let from = self.start_of_wait().await?;
-        self.change_versions::<DestroyKeyVersion>(ctx, req, VersionChange::Destroy(from)).await
+        self.change_versions::<DestroyKeyVersion>(ctx, req, change(from)).await
     }
 
     async fn change_versions<A: Action<On = KeyName>>(

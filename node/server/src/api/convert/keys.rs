@@ -15,6 +15,7 @@ pub(in crate::api) fn create_key(mut req: v1::CreateKeyRequest) -> Parsed<Create
     let algorithm = if req.algorithm == 0 { Algorithm::Aes256Gcm } else { algorithm(req.algorithm)? };
     let options = KeyOptions {
         rotation_period_ms: milliseconds("rotation_period", req.rotation_period)?,
+        next_rotation: None,
         destroy_wait_ms: milliseconds("destroy_scheduled_duration", req.destroy_scheduled_duration)?,
         protected: req.deletion_protected,
         exportable: req.exportable,
@@ -64,6 +65,7 @@ pub(in crate::api) fn update_key(mut req: v1::UpdateKeyRequest) -> Parsed<Update
             min_decrypt: req.min_decrypt_version,
             expected: (req.expected_revision > 0).then_some(req.expected_revision),
             rotation_period_ms: milliseconds("rotation_period", req.rotation_period)?,
+            next_rotation: None,
             protected: req.deletion_protected,
         },
         request,
