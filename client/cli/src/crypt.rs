@@ -6,13 +6,15 @@ use crate::ciphertext::recognize;
 use crate::confirm::confirm_at_terminal;
 use crate::failure::Failure;
 use crate::files::{self, Readers};
-use crate::key::pair;
+use crate::key::{algorithm_of, pair};
 use crate::output::{self, Report};
 use crate::settings::Settings;
+use crate::sign::hash_name;
 use crate::stream::{Passage, Source};
+use crate::text;
 use clap::Args;
-use claviger_client::{CIPHERTEXT_EXTRA_BYTES, Client, PLAINTEXT_BYTES_MAX, v1};
-use claviger_core::algorithm::{Algorithm, Family};
+use claviger_client::{CIPHERTEXT_EXTRA_BYTES, Client, Error, PLAINTEXT_BYTES_MAX, v1};
+use claviger_core::algorithm::{Family, Hash, RsaScheme};
 use claviger_core::ciphertext::Suite;
 use std::fs::{File, Metadata};
 use std::io::IsTerminal;
@@ -123,13 +125,18 @@ impl Job {
         let source = Source::open(self.file.as_deref())?;
         let mut source = if self.base64 { source.decoded() } else { source };
         let head = source.head(CIPHERTEXT_BYTES_MAX + 1).await?;
-        if let Err(unknown) = recognize(&source.name, &head) {
-            // A ciphertext of RSA has no header, and is as long as the modulus.
-            let is_rsa = |algorithm: Algorithm| matches!(algorithm.family(), Family::Rsa(..));
-            if ![256, 384, 512].contains(&head.len()) || !crate::key::algorithm_of(client, key).await.is_ok_and(is_rsa)
-            {
-                return Err(unknown);
-            }
+        let Err(unknown) = recognize(&source.name, &head) else { return Ok((source, head)) };
+        // A ciphertext of RSA has no header, and is as long as the modulus.
+        let decoded = text::recognize(&head).and_then(|text| text::from_base64(&text));
+        let length = decoded.as_ref().map_or(head.len(), |decoded| decoded.len());
+        let rsa = if [256, 384, 512].contains(&length) { oaep_parameters(client, key).await } else { None };
+        let Some((bits, _)) = rsa else { return Err(unknown) };
+        let failure = |what: &str| Failure::new(format!("{}: {what}", source.name));
+        if decoded.is_some() {
+            return Err(failure("is an RSA ciphertext as Base64 text").next("add --base64"));
+        }
+        if length != bits / 8 {
+            return Err(failure(&format!("has {length} bytes, but a ciphertext of this RSA key has {}", bits / 8)));
         }
         Ok((source, head))
     }
@@ -157,6 +164,23 @@ impl Job {
         }
         Ok(Report::silent())
     }
+}
+
+/// The length of the modulus in bits, and the hash. None unless the key decrypts with RSA.
+async fn oaep_parameters(client: &Client, key: &str) -> Option<(usize, Hash)> {
+    match algorithm_of(client, key).await.ok()?.family() {
+        Family::Rsa(RsaScheme::Oaep, bits, hash) => Some((bits, hash)),
+        _ => None,
+    }
+}
+
+/// The node cannot say which of these causes it is: that would help callers to decrypt.
+fn undecryptable_with_rsa(version: Option<u32>, hash: Hash) -> Failure {
+    let (version, hash) = (version.map_or("the primary version".into(), |n| format!("version {n}")), hash_name(hash));
+    Failure::new(format!("refused: the ciphertext cannot be decrypted with {version} of this RSA key")).next(format!(
+        "name the version that it was encrypted for: --version N. The sender must use OAEP with {hash}, also for MGF1, and no \
+         label; many tools take SHA-1. OpenSSL: -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:{hash}"
+    ))
 }
 
 /// The shell empties the file after `>` before it starts a program.
@@ -212,15 +236,22 @@ pub async fn decrypt(verb: Decrypt, settings: &Settings) -> Result<Report, Failu
     if head.len() > CIPHERTEXT_BYTES_MAX {
         return Err(Failure::new(format!("{}: is not what claviger encrypt made", source.name)));
     }
+    let has_header = recognize(&source.name, &head).is_ok();
     let (ciphertext, context) = (std::mem::take(&mut *head).into(), crate::reencrypt::pairs(&job.context));
     let answer = client
         .decrypt_with(v1::DecryptRequest {
-            name: key,
+            name: key.clone(),
             ciphertext,
             context,
             version: verb.version.unwrap_or(0),
             read: None,
         })
-        .await?;
-    job.output(&answer.plaintext, Readers::Owner)
+        .await;
+    if !has_header
+        && matches!(&answer, Err(Error::Refused { reason, .. }) if reason == "undecryptable")
+        && let Some((_, hash)) = oaep_parameters(&client, &key).await
+    {
+        return Err(undecryptable_with_rsa(verb.version, hash));
+    }
+    job.output(&answer?.plaintext, Readers::Owner)
 }

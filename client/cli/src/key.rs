@@ -1,13 +1,16 @@
 //! `claviger key`: keys and their life cycle.
 
+mod der;
 mod files;
+mod jwk;
+mod openssh;
 mod public;
 mod rotation;
 mod secret_file;
 mod transfer;
 mod versions;
 
-pub use files::der_or_raw;
+pub use files::read_public_key;
 
 use crate::display::{KEY_HEAD, key_json, key_row};
 use crate::failure::Failure;

@@ -52,6 +52,7 @@ mod snapshot;
 mod status;
 mod stream;
 mod tenant;
+mod text;
 mod transcripts;
 mod whoami;
 mod x509;

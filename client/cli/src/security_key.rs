@@ -8,6 +8,7 @@ use crate::files::{self, at};
 use crate::output::{Report, table, warn};
 use crate::role;
 use crate::settings::Settings;
+use crate::text;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, Error, v1};
 use claviger_core::error::ConfirmationRefused;
@@ -139,17 +140,38 @@ pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
 }
 
 fn read_public(path: &Path) -> Result<SshPublicKey, Failure> {
-    let text = files::text(path, FILE_BYTES_MAX)?;
-    let text = text.trim_start_matches('\u{feff}').trim();
+    let text = text::ascii(&files::read(path, FILE_BYTES_MAX)?);
     if text.contains("PRIVATE KEY") {
         return Err(at(path, "is a private key").next("name the file beside it that ends in .pub"));
     }
-    if text.lines().count() > 1 {
+    if text.contains("BEGIN SSH2 PUBLIC KEY") {
+        return Err(at(path, "is in the format of RFC 4716").next("give it as <(ssh-keygen -i -f FILE)"));
+    }
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let (options, key) = split_options(lines.next().unwrap_or_default());
+    if lines.next().is_some() {
         return Err(at(path, "has several lines").next("name a file with one public key on one line"));
     }
-    let is_ordinary = text.starts_with("ssh-") || text.starts_with("ecdsa-");
-    let why = if is_ordinary { "is an ordinary SSH key, not that of a security key" } else { "holds no public key" };
-    text.parse().map_err(|_| at(path, why).next(MAKE_ONE))
+    let key = key.parse().map_err(|_| match key.split_whitespace().next() {
+        None => at(path, "holds no public key").next(MAKE_ONE),
+        Some(kind) if kind.contains("-cert-") => {
+            at(path, "is an SSH certificate").next("name the key's own .pub file, without -cert in its name")
+        }
+        Some(kind) if kind.starts_with("sk-") => at(path, "is damaged or cut off").next("copy the .pub file again"),
+        Some(_) => at(path, "is an ordinary SSH key, not that of a security key").next(MAKE_ONE),
+    })?;
+    if !options.is_empty() {
+        warn("the options in front of the key are ignored: a security key always needs its PIN and a touch");
+    }
+    Ok(key)
+}
+
+/// Splits a line of `authorized_keys` or `allowed_signers` in front of the key's type. Options may have spaces in quotes.
+fn split_options(line: &str) -> (&str, &str) {
+    let is_type = |word: &str| ["sk-ssh-", "sk-ecdsa-", "ssh-", "ecdsa-"].iter().any(|start| word.starts_with(start));
+    let is_quoted = |before: &str| (before.matches('"').count() - before.matches("\\\"").count()) % 2 == 1;
+    let words = std::iter::once(0).chain(line.match_indices([' ', '\t']).map(|(at, _)| at + 1));
+    words.map(|at| line.split_at(at)).find(|(before, rest)| is_type(rest) && !is_quoted(before)).unwrap_or((line, ""))
 }
 
 /// The administrators who have no security key.
@@ -223,4 +245,29 @@ async fn require(client: &Client, required: bool) -> Result<Report, Failure> {
     let keys = list(client).await?.text;
     let check = "Check each key with its holder. An administrator without one can make no dangerous call.";
     Ok(Report::new(json, format!("{keys}\n\n{check}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &str = include_str!("../../../node/core/src/security_key/samples/ed25519.pub");
+
+    fn read(content: &[u8]) -> Result<SshPublicKey, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, content).unwrap();
+        read_public(file.path()).map_err(|failure| failure.message)
+    }
+
+    #[test]
+    fn reads_the_key_behind_options_and_none_from_a_comment() {
+        for front in ["", "verify-required ", "# Olga\n\n", "olga@example.org\t", r#"command="echo \" ssh-rsa x",pty "#]
+        {
+            for saved in text::saved_forms(&format!("{front}{KEY}")) {
+                assert_eq!(read(&saved), Ok(KEY.parse().unwrap()), "{front}");
+            }
+        }
+        assert!(read(format!("pty ssh-ed25519 AAAA {KEY}").as_bytes()).unwrap_err().contains("ordinary SSH key"));
+        assert!(read(&KEY.as_bytes()[..60]).unwrap_err().contains("cut off"));
+    }
 }

@@ -1,17 +1,22 @@
 //! `claviger sign`, `verify` and `decapsulate`.
 
+mod forms;
+mod rsa_padding;
+
+pub use forms::hash_name;
+
 use crate::confirm::confirm_at_terminal;
 use crate::failure::Failure;
 use crate::files::{self, Readers};
-use crate::key::{algorithm_of, der_or_raw};
+use crate::key::{algorithm_of, read_public_key};
 use crate::output::Report;
 use crate::settings::Settings;
 use crate::stream::Source;
+use crate::{display, text};
 use clap::{Args, ValueEnum};
-use claviger_client::{Client, v1};
-use claviger_core::algorithm::{Algorithm, Purpose};
-use claviger_core::crypto::jose;
-use claviger_core::crypto::private::{DATA_BYTES_MAX, VALUE_BYTES_MAX};
+use claviger_client::{Client, Error, v1};
+use claviger_core::algorithm::{Algorithm, Family, Purpose};
+use claviger_core::crypto::private::DATA_BYTES_MAX;
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -23,6 +28,7 @@ Examples:
   claviger sign --key releases app.tar -o app.sig
   claviger sign --key firmware --version 1 image -o image.sig
   claviger sign --key tokens --version 3 --format jws header.payload
+  claviger sign --key releases --digest app.tar.sha256
   claviger sign --key releases app.tar --output json";
 pub const VERIFY_EXAMPLES: &str = "\
 Ends with 0 only if the signature is good.
@@ -35,7 +41,7 @@ Prints the shared secret in Base64.
 
 Examples:
   claviger decapsulate --key exchange theirs.pem
-  claviger decapsulate --key exchange encapsulation.bin --output json";
+  claviger decapsulate --key exchange --version 2 encapsulation.bin --output json";
 
 /// Data, and the key for it.
 #[derive(Args)]
@@ -46,6 +52,9 @@ struct Signable {
     /// The key: `releases`, or tenants/acme/keys/releases.
     #[arg(long, short, env = "CLAVIGER_KEY", hide_env_values = true, value_name = "KEY")]
     key: Option<String>,
+    /// For ECDSA and RSA keys, in place of FILE: its digest in hexadecimal or Base64, or a file with the digest (`-`: the standard input).
+    #[arg(long, value_name = "DIGEST", conflicts_with = "file", allow_hyphen_values = true)]
+    digest: Option<String>,
 }
 
 /// What to sign.
@@ -79,7 +88,7 @@ enum SignatureFormat {
 pub struct Verify {
     #[command(flatten)]
     data: Signable,
-    /// The file with the signature, in DER or as in a JWT: as bytes, in Base64 or in Base64url.
+    /// The file with the signature, in DER or as in a JWT: as bytes, in hexadecimal or Base64, or the JSON of `claviger sign`.
     #[arg(long, short, value_name = "FILE")]
     signature: PathBuf,
     /// The version that signed [default: the primary one].
@@ -91,15 +100,46 @@ pub struct Verify {
 #[derive(Args)]
 #[command(disable_version_flag = true)]
 pub struct Decapsulate {
-    /// The encapsulation; for ECDH the other party's public key, in PEM, DER or raw.
+    /// The encapsulation; for ECDH the other party's public key, in PEM, DER, JWK or raw. Also in Base64 or hexadecimal.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// The key: `exchange`, or tenants/acme/keys/exchange.
     #[arg(long, short, env = "CLAVIGER_KEY", hide_env_values = true, value_name = "KEY")]
     key: Option<String>,
-    /// The version [default: the primary one].
+    /// The version whose public key the other party has used. Required once the key has two.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
+}
+
+/// With `<`, the output does not hold the file's path, which differs where the signature is verified.
+const HASH_AS_DATA: &str = "sign and verify the output of `sha256sum < FILE` as the data, or use an ECDSA or RSA key";
+
+/// `given` is the digest itself, or names a file with it.
+async fn read_digest(given: &str, algorithm: Algorithm) -> Result<Vec<u8>, Failure> {
+    let name = display::algorithm(algorithm as i32);
+    let Some(hash) = algorithm.prehash() else {
+        return Err(Failure::new(format!("--digest is only for ECDSA and RSA keys: {name} signs the data itself"))
+            .next(HASH_AS_DATA));
+    };
+    let wanted = forms::digest_bytes(hash);
+    let mut digest = forms::parse_digest(given);
+    // Many paths are also Base64.
+    if given == "-" || Path::new(given).exists() {
+        if given.len() == 2 * wanted && given.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(Failure::new("--digest is both a digest and the name of a file")
+                .next(format!("write {}:DIGEST for the digest, or ./FILE for the file", hash_name(hash))));
+        }
+        let content = Source::open(Some(Path::new(given)))?.head(forms::FILE_BYTES_MAX).await?;
+        let is_raw = content.len() == wanted && text::recognize(&content).is_none();
+        digest = if is_raw { Some(content.to_vec()) } else { forms::parse_digest(&text::ascii(&content)) };
+    }
+    let found = match digest {
+        Some(digest) if digest.len() == wanted => return Ok(digest),
+        Some(digest) if digest.len() >= 16 => format!("has {} bytes", digest.len()),
+        _ => "is neither a digest nor a file with one digest".into(),
+    };
+    Err(Failure::new(format!("--digest {found}, and {name} needs a digest of {wanted} bytes"))
+        .next(format!("give the output of `{}sum FILE`", hash_name(hash))))
 }
 
 impl Signable {
@@ -108,6 +148,10 @@ impl Signable {
         let (name, mut source) = (settings.key_or_default(self.key.as_deref())?, Source::open(self.file.as_deref())?);
         let algorithm = algorithm_of(client, &name).await?;
         algorithm.check(Purpose::Sign).map_err(|why| Failure::new(format!("{name}: {why}")))?;
+        if let Some(given) = &self.digest {
+            let digest = Some(read_digest(given, algorithm).await?.into());
+            return Ok((v1::SignRequest { name, digest, ..Default::default() }, algorithm));
+        }
         let mut piece = source.head(DATA_BYTES_MAX + 1).await?;
         let Some(hash) = algorithm.prehash() else {
             if piece.len() > DATA_BYTES_MAX {
@@ -116,7 +160,7 @@ impl Signable {
                     source.name,
                     algorithm.word()
                 ));
-                return Err(long.next("sign the output of `sha256sum FILE`, or use an ECDSA or RSA key"));
+                return Err(long.next(HASH_AS_DATA));
             }
             return Ok((v1::SignRequest { name, data: Some(piece.to_vec().into()), ..Default::default() }, algorithm));
         };
@@ -133,7 +177,8 @@ impl Signable {
 }
 
 pub async fn sign(ask: Sign, settings: &Settings) -> Result<Report, Failure> {
-    let (out, file) = (ask.out.as_deref().filter(|out| *out != Path::new("-")), ask.data.file.as_deref());
+    let out = ask.out.as_deref().filter(|out| *out != Path::new("-"));
+    let file = ask.data.file.as_deref().or(ask.data.digest.as_deref().map(Path::new));
     match out.map(|out| (out, std::fs::metadata(out))) {
         None => crate::crypt::check_redirection(file)?,
         Some((out, Ok(there))) if crate::crypt::is_input(file, &there) => {
@@ -167,26 +212,63 @@ pub async fn sign(ask: Sign, settings: &Settings) -> Result<Report, Failure> {
 }
 
 pub async fn verify(ask: Verify, settings: &Settings) -> Result<Report, Failure> {
-    let bytes = files::read(&ask.signature, VALUE_BYTES_MAX)?;
-    // 32 or more random bytes practically never look like Base64.
-    let mut text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).to_vec();
-    text.retain(|byte| !byte.is_ascii_whitespace());
-    let signature = BASE64.decode(&text).or_else(|_| BASE64URL_NOPAD.decode(&text)).unwrap_or_else(|_| bytes.to_vec());
-    let client = settings.client()?;
+    let (content, client) = (files::read(&ask.signature, forms::FILE_BYTES_MAX)?, settings.client()?);
     let (v1::SignRequest { name, data, digest, read }, algorithm) = ask.data.request(&client, settings).await?;
-    let signature = jose::signature_from_jws(algorithm, &signature).unwrap_or(signature).into();
-    let good = client
-        .verify_with(v1::VerifyRequest { name, data, digest, signature, version: ask.version.unwrap_or(0), read })
-        .await?;
+    let signature = forms::parse_signature(&ask.signature, &content, algorithm)?;
+    let version = ask.version.unwrap_or(0);
+    let request = v1::VerifyRequest { name, data, digest, signature: signature.bytes.into(), version, read };
+    let answer = client.verify_with(request.clone()).await;
+    if matches!(&answer, Err(Error::Refused { reason, .. }) if reason == "bad_signature") {
+        // The file does not choose the version: it may come from a thief of an older one.
+        if let Some(version) = signature.version
+            && client.verify_with(v1::VerifyRequest { version, ..request.clone() }).await.is_ok()
+        {
+            return Err(files::at(
+                &ask.signature,
+                format!("was signed by version {version} of the key, and not by the one that was tried"),
+            )
+            .next(format!("if you trust that version, give --version {version}")));
+        }
+        if let Some(failure) = explain_padding(&client, &request, algorithm).await {
+            return Err(failure);
+        }
+    }
+    let good = answer?;
     Ok(Report::new(
         json!({ "version": good.version, "revision": good.revision }),
         format!("good signature of version {}", good.version),
     ))
 }
 
+async fn explain_padding(client: &Client, request: &v1::VerifyRequest, algorithm: Algorithm) -> Option<Failure> {
+    let Family::Rsa(scheme, _, hash) = algorithm.family() else { return None };
+    let public_key = pem::parse(client.get_public_key(&request.name, request.version).await.ok()?.pem).ok()?;
+    rsa_padding::explain(scheme, hash, public_key.contents(), request.digest.as_ref()?, &request.signature)
+}
+
+/// With the wrong version, decapsulation gives another secret and no error. So the version is never guessed.
+async fn only_version(client: &Client, name: &str) -> Result<u32, Failure> {
+    let key = client.get_key(name).await?.key.unwrap_or_default();
+    let decapsulates =
+        Algorithm::from_number(key.algorithm).is_none_or(|known| known.check(Purpose::Decapsulate).is_ok());
+    if decapsulates && key.versions.len() > 1 {
+        let why = format!("{name} has {} versions, and the wrong one would give a wrong secret", key.versions.len());
+        return Err(Failure::new(why).next(format!(
+            "name the version whose public key the other party has used: --version N; the primary one is {}",
+            key.primary_version
+        )));
+    }
+    Ok(key.primary_version)
+}
+
 pub async fn decapsulate(ask: Decapsulate, settings: &Settings) -> Result<Report, Failure> {
-    let (name, theirs) = (settings.key_or_default(ask.key.as_deref())?, der_or_raw(&ask.file, "PUBLIC KEY")?);
-    let shared = settings.client()?.decapsulate(&name, ask.version.unwrap_or(0), theirs.to_vec()).await?;
+    let (name, theirs) = (settings.key_or_default(ask.key.as_deref())?, read_public_key(&ask.file)?);
+    let client = settings.client()?;
+    let version = match ask.version {
+        Some(version) => version,
+        None => only_version(&client, &name).await?,
+    };
+    let shared = client.decapsulate(&name, version, theirs).await?;
     let text = BASE64.encode(&shared.shared_secret);
     Ok(Report::new(json!({ "shared_secret": text, "version": shared.version, "revision": shared.revision }), text))
 }

@@ -1,37 +1,213 @@
-//! Reads keys from files as people have them: PEM or DER, with or without other blocks around.
+//! Reads private and public keys from files as people have them. An error says what the file is, and how to convert it.
 
+use super::der::{self, Structure};
+use super::jwk::Jwk;
+use super::openssh;
+use super::secret_file::{self, SecretFormat};
+use crate::display;
 use crate::failure::Failure;
 use crate::files;
+use crate::text::{self, WipedBytes};
+use claviger_core::algorithm::{Algorithm, Family};
+use claviger_core::crypto::key_encoding;
+use claviger_core::crypto::key_wrap::WrapRecipient;
+use claviger_core::secret::SecretBytes;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-const FILE_BYTES_MAX: usize = 64 << 10;
+pub(super) const FILE_BYTES_MAX: usize = 64 << 10;
+const PRIVATE: &str = "PRIVATE KEY";
+const PUBLIC: &str = "PUBLIC KEY";
 
-/// The one PEM block of the file whose label ends with `label`; the whole file if it is not PEM.
-pub fn der_or_raw(path: &Path, label: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let bytes = files::read(path, FILE_BYTES_MAX)?;
-    let has = |text: &[u8]| bytes.windows(text.len()).any(|window| window == text);
-    if has(b"B\0E\0G\0I\0N\0") {
-        return Err(files::at(path, "is UTF-16 text").next("save it as UTF-8"));
+/// The key to import, as a node takes it. It is checked here too, so that the error can name the file.
+pub fn read_private_key(
+    path: &Path,
+    algorithm: Algorithm,
+    format: Option<SecretFormat>,
+) -> Result<SecretBytes, Failure> {
+    let content = files::read(path, FILE_BYTES_MAX)?;
+    match algorithm.family() {
+        Family::Aes | Family::Hmac(_) => secret_file::parse(&content, algorithm, format),
+        _ => parse_private_key(&content, algorithm, format.is_some()),
     }
-    if !has(b"-----BEGIN ") {
-        return Ok(bytes);
-    }
-    if has(b"ENCRYPTED") {
-        return Err(files::at(path, "is encrypted with a passphrase")
-            .next("give it as <(openssl pkey -in FILE), which writes no file"));
-    }
-    if has(b"BEGIN OPENSSH") {
-        return Err(
-            files::at(path, "is in the format of OpenSSH").next("convert a copy: `ssh-keygen -p -m PKCS8 -f FILE`")
-        );
-    }
-    let mut blocks = pem::parse_many(&bytes).map_err(|_| files::at(path, "is damaged: it is not valid PEM"))?;
-    blocks.retain(|block| block.tag().ends_with(label));
-    match <[pem::Pem; 1]>::try_from(blocks) {
-        Ok([block]) => Ok(Zeroizing::new(block.into_contents())),
-        Err(blocks) => {
-            Err(files::at(path, format!("has {} whole PEM blocks with a {label}, and must have one", blocks.len())))
-        }
+    .map_err(|failure| name_file(path, failure))
+}
+
+/// The SubjectPublicKeyInfo of an RSA key that keys can be wrapped for.
+pub fn read_recipient(path: &Path) -> Result<Vec<u8>, Failure> {
+    let key = read_public_key(path)?;
+    match (WrapRecipient::parse(&key), der::describe(&key)) {
+        (Ok(_), _) => Ok(key),
+        (Err(why), Some(what)) if why.starts_with("must") => Err(files::at(path, format!("holds {what}, but {why}"))),
+        (Err(why), _) => Err(files::at(path, why)),
     }
 }
+
+/// A SubjectPublicKeyInfo, or bytes without a structure: a point of a curve, or an encapsulation.
+pub fn read_public_key(path: &Path) -> Result<Vec<u8>, Failure> {
+    parse_public_key(&files::read(path, FILE_BYTES_MAX)?).map_err(|failure| name_file(path, failure))
+}
+
+fn name_file(path: &Path, failure: Failure) -> Failure {
+    Failure { next: failure.next, ..files::at(path, failure.message) }
+}
+
+/// With `may_be_bare`, bytes without a structure are the seed or the scalar.
+fn parse_private_key(content: &[u8], algorithm: Algorithm, may_be_bare: bool) -> Result<SecretBytes, Failure> {
+    let bytes = match unpack(content, PRIVATE)? {
+        Unpacked::Json(text) => Jwk::parse(&text)?.private_key()?,
+        Unpacked::Bytes(bytes) if bytes.starts_with(openssh::MAGIC) => openssh::private_key(&bytes)?,
+        Unpacked::Bytes(bytes) => bytes,
+    };
+    let key = SecretBytes::take(der::without_pss_label(&bytes, algorithm)?.to_vec());
+    let Err(why) = key_encoding::decode(algorithm, &key) else { return Ok(key) };
+    Err(match der::structure(&bytes) {
+        Structure::PrivateKey => explain_misfit(&key, algorithm, why),
+        Structure::PublicKey | Structure::RsaPublicKey => Failure::new("holds a public key, not a private key"),
+        Structure::Certificate => Failure::new("holds a certificate, not a private key"),
+        Structure::Encrypted => encrypted(),
+        Structure::Pkcs12 => Failure::new("is a PKCS #12 file").next(
+            "give it as <(openssl pkcs12 -in FILE -nocerts -nodes), which writes no file; old files need -legacy too",
+        ),
+        Structure::JavaKeyStore => java_key_store(),
+        Structure::Unknown => {
+            let bare = key_encoding::encode(algorithm, &key).filter(|der| key_encoding::decode(algorithm, der).is_ok());
+            let found = format!("holds {} bytes that are not a whole private key in PEM, DER or JWK", bytes.len());
+            match bare {
+                Some(der) if may_be_bare => return Ok(der),
+                // A bare public key looks the same.
+                Some(_) => Failure::new(found).next(
+                    "if they are the bare private key, say so with --format raw, --format hex or --format base64",
+                ),
+                None => Failure::new(found),
+            }
+        }
+    })
+}
+
+/// For a private key that `algorithm` refuses because of `why`.
+fn explain_misfit(key: &SecretBytes, algorithm: Algorithm, why: &str) -> Failure {
+    let name = |algorithm: &Algorithm| display::algorithm(*algorithm as i32);
+    let fitting: Vec<_> =
+        Algorithm::ALL.iter().filter(|other| key_encoding::decode(**other, key).is_ok()).map(name).collect();
+    let what = der::describe(key.expose());
+    if fitting.is_empty() {
+        let reason = der::unsupported(key.expose()).unwrap_or(why);
+        return Failure::new(what.map_or(reason.into(), |what| format!("{reason} (it is {what})")));
+    }
+    Failure::new(format!("holds {}, which does not fit {}", what.as_deref().unwrap_or("a key"), name(&algorithm)))
+        .next(format!("give --algorithm {}", fitting.join(" or ")))
+}
+
+fn parse_public_key(content: &[u8]) -> Result<Vec<u8>, Failure> {
+    let bytes = match unpack(content, PUBLIC)? {
+        Unpacked::Json(text) => return Jwk::parse(&text)?.public_key(),
+        Unpacked::Bytes(bytes) => bytes,
+    };
+    let damaged = || Failure::new("is damaged: its public key cannot be read");
+    match der::structure(&bytes) {
+        Structure::PublicKey | Structure::Unknown => Ok(bytes.to_vec()),
+        Structure::RsaPublicKey => der::rsa_public_key_info(&bytes).ok_or_else(damaged),
+        Structure::Certificate => der::certified_key(&bytes).ok_or_else(damaged),
+        Structure::PrivateKey | Structure::Encrypted => Err(private_for_public()),
+        Structure::Pkcs12 => Err(Failure::new("is a PKCS #12 file")
+            .next("give it as <(openssl pkcs12 -in FILE -nokeys -clcerts); old files need -legacy too")),
+        Structure::JavaKeyStore => Err(java_key_store()),
+    }
+}
+
+enum Unpacked {
+    Bytes(WipedBytes),
+    Json(Zeroizing<String>),
+}
+
+/// Removes PEM, Base64 or hexadecimal from around a key. `wanted` is the end of its PEM label.
+fn unpack(content: &[u8], wanted: &str) -> Result<Unpacked, Failure> {
+    let text = text::ascii(content);
+    let start = text.trim_start();
+    if text.contains("-----BEGIN ") {
+        return pem_block(&text, wanted).map(Unpacked::Bytes);
+    }
+    if start.starts_with('{') && serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok() {
+        return Ok(Unpacked::Json(text));
+    }
+    if ["ssh-rsa ", "ssh-ed25519 ", "ecdsa-sha2-", "---- BEGIN SSH2 PUBLIC"].iter().any(|ssh| start.starts_with(ssh)) {
+        return Err(Failure::new("is a public key of OpenSSH").next(match wanted {
+            PRIVATE => "name the private key: the file without .pub",
+            _ if start.starts_with("ssh-ed25519") => "name another key: one of Ed25519 only verifies signatures",
+            _ if start.starts_with('-') => "give it as <(ssh-keygen -e -m PKCS8 -f <(ssh-keygen -i -f FILE))",
+            _ => "give it as <(ssh-keygen -e -m PKCS8 -f FILE)",
+        }));
+    }
+    if start.starts_with("PuTTY-User-Key-File") {
+        return Err(Failure::new("is a key file of PuTTY").next("export it from PuTTYgen as an OpenSSH key"));
+    }
+    if content.is_empty() {
+        return Err(Failure::new("is empty"));
+    }
+    match text::recognize(content).map(|text| text::from_hex_or_base64(&text)) {
+        None => Ok(Unpacked::Bytes(Zeroizing::new(content.to_vec()))),
+        // A secret of Kubernetes has Base64 around PEM.
+        Some(Some(inner)) => unpack(&inner, wanted),
+        Some(None) => Err(Failure::new("is text, but not PEM, a JWK, Base64 or hexadecimal, or it is cut off")),
+    }
+}
+
+/// The content of the one block whose label ends with `wanted`. A certificate stands in for a public key.
+///
+/// The crate `pem` leaves copies of a key in memory, and does not read the `\n` of a key in JSON or in a variable.
+fn pem_block(text: &str, wanted: &str) -> Result<WipedBytes, Failure> {
+    // Errors repeat the label. After a damaged first line it would run on into the key.
+    let is_named = |(label, _): &(&str, &str)| {
+        label.len() <= 40
+            && label.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || b" #.".contains(&byte))
+    };
+    let blocks: Vec<_> =
+        text.split("-----BEGIN ").skip(1).filter_map(|block| block.split_once("-----")).filter(is_named).collect();
+    let labelled = |end: &str| blocks.iter().filter(|(label, _)| label.ends_with(end)).collect::<Vec<_>>();
+    let mut found = labelled(wanted);
+    if found.is_empty() && wanted == PUBLIC {
+        found = labelled("CERTIFICATE");
+    }
+    let damaged = || Failure::new("is damaged or cut off: it is not valid PEM");
+    let (label, rest) = match (&found[..], blocks.first()) {
+        ([one], _) => **one,
+        ([], _) if !labelled(PRIVATE).is_empty() => return Err(private_for_public()),
+        ([], Some((label, _))) => {
+            return Err(Failure::new(format!("holds a {label}, not a {wanted} in PEM")));
+        }
+        ([], None) => return Err(damaged()),
+        ([(label, _), ..], _) => {
+            return Err(Failure::new(format!("has {} PEM blocks with a {label}, and must have one", found.len())));
+        }
+    };
+    let (body, _) = rest.split_once("-----END ").ok_or_else(damaged)?;
+    if label == "ENCRYPTED PRIVATE KEY" || body.contains(",ENCRYPTED") {
+        return Err(encrypted());
+    }
+    if label.starts_with("ENCRYPTED") {
+        return Err(Failure::new(format!("holds an {label}, which only the tool that made it can open")));
+    }
+    let lines = body.lines().flat_map(|line| line.split("\\n")).map(|line| line.trim_end_matches("\\r"));
+    let mut letters = Zeroizing::new(String::with_capacity(body.len()));
+    // Lines with a colon are headers. JSON may escape a slash.
+    letters.extend(lines.filter(|line| !line.contains(':')).flat_map(|line| line.split('\\')));
+    text::from_base64(&letters).ok_or_else(damaged)
+}
+
+fn encrypted() -> Failure {
+    Failure::new("is encrypted with a passphrase").next("give it as <(openssl pkey -in FILE), which writes no file")
+}
+
+fn private_for_public() -> Failure {
+    Failure::new("holds a private key, not a public key").next("ask the owner of the key for its public key")
+}
+
+fn java_key_store() -> Failure {
+    Failure::new("is a Java key store").next(
+        "convert it to PKCS #12 first: `keytool -importkeystore -srckeystore FILE -destkeystore key.p12 -deststoretype PKCS12`",
+    )
+}
+
+#[cfg(test)]
+mod tests;

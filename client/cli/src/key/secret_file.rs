@@ -1,11 +1,12 @@
 //! Reads an AES or HMAC key from a file. Any 32 bytes are a key, so text is taken only if the user says how to read it.
 
+use super::jwk::Jwk;
 use crate::failure::Failure;
-use crate::files;
+use crate::text;
 use clap::ValueEnum;
-use claviger_core::crypto::private::VALUE_BYTES_MAX;
-use data_encoding::{BASE64_NOPAD, BASE64URL_NOPAD, Encoding, HEXLOWER_PERMISSIVE};
-use std::path::Path;
+use claviger_core::algorithm::Algorithm;
+use claviger_core::crypto::key_encoding;
+use claviger_core::secret::SecretBytes;
 use zeroize::Zeroizing;
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -18,58 +19,44 @@ pub enum SecretFormat {
     Raw,
 }
 
-pub fn read(path: &Path, format: Option<SecretFormat>) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let bytes = files::read(path, VALUE_BYTES_MAX)?;
-    let (text, wrong) = (without_spaces(&bytes), |what: &str| files::at(path, format!("is not in {what}")));
-    match format {
-        Some(SecretFormat::Hex) => {
-            let digits = text.as_ref().map(|text| text.strip_prefix(b"0x").unwrap_or(text));
-            digits.and_then(|digits| decode(&HEXLOWER_PERMISSIVE, digits)).ok_or_else(|| wrong("hexadecimal"))
+/// The error completes a sentence whose subject is the file.
+pub fn parse(content: &[u8], algorithm: Algorithm, format: Option<SecretFormat>) -> Result<SecretBytes, Failure> {
+    let (letters, wrong) = (text::recognize(content), |what: &str| Failure::new(format!("is not in {what}")));
+    let ascii = text::ascii(content);
+    let (bytes, how) = match (format, Jwk::parse(&ascii)) {
+        (Some(SecretFormat::Hex), _) => {
+            (letters.and_then(|text| text::from_hex(&text)).ok_or_else(|| wrong("hexadecimal"))?, " in hexadecimal")
         }
-        Some(SecretFormat::Base64) => {
-            let letters =
-                text.as_ref().map(|text| text.strip_suffix(b"==").or(text.strip_suffix(b"=")).unwrap_or(text));
-            letters
-                .and_then(|letters| decode(&BASE64_NOPAD, letters).or_else(|| decode(&BASE64URL_NOPAD, letters)))
-                .ok_or_else(|| wrong("Base64"))
+        (Some(SecretFormat::Base64), _) => {
+            (letters.and_then(|text| text::from_base64(&text)).ok_or_else(|| wrong("Base64"))?, " in Base64")
         }
-        None if text.is_some_and(|text| !text.is_empty()) => {
-            Err(files::at(path, "holds text, and its letters may not be the key").next(
+        (None, Ok(jwk)) => (jwk.secret_key()?, " in a JWK"),
+        (None, Err(not_one_jwk)) if letters.is_some() && ascii.contains("\"kty\"") => return Err(not_one_jwk),
+        (None, _) if ascii.contains("-----BEGIN ") => {
+            return Err(Failure::new("is in PEM, which does not hold AES or HMAC keys").next("check --algorithm"));
+        }
+        (None, _) if letters.is_some() => {
+            return Err(Failure::new("holds text, and its letters may not be the key").next(
                 "say how to read it: --format hex or --format base64; or --format raw, if the text itself is the key, with its line end",
-            ))
+            ));
         }
-        None | Some(SecretFormat::Raw) => Ok(bytes),
-    }
-}
-
-/// The letters of an ASCII text in UTF-8 or UTF-16, with or without a byte order mark. None for other bytes: 32 random ones are
-/// such a text less than once in 10^12 times.
-fn without_spaces(bytes: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-    let marks: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
-    let bytes = marks.iter().find_map(|mark| bytes.strip_prefix(*mark)).unwrap_or(bytes);
-    // Allocated in full: a growing buffer would leave copies of the key behind.
-    let mut letters = Zeroizing::new(Vec::with_capacity(bytes.len()));
-    // The zeros are the other halves of UTF-16.
-    letters.extend(bytes.iter().filter(|byte| **byte != 0 && !byte.is_ascii_whitespace()));
-    letters.iter().all(u8::is_ascii_graphic).then_some(letters)
-}
-
-fn decode(encoding: &Encoding, text: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-    let mut secret = Zeroizing::new(vec![0; encoding.decode_len(text.len()).ok()?]);
-    let length = encoding.decode_mut(text, &mut secret).ok()?;
-    secret.truncate(length);
-    Some(secret)
+        (None | Some(SecretFormat::Raw), _) => {
+            (Zeroizing::new(content.to_vec()), if content.ends_with(b"\n") { " with its line end" } else { "" })
+        }
+    };
+    let key = SecretBytes::take(bytes.to_vec());
+    key_encoding::decode(algorithm, &key)
+        .map_err(|why| Failure::new(format!("holds {} bytes{how}, but {why}", bytes.len())))?;
+    Ok(key)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use data_encoding::BASE64;
+    use data_encoding::{BASE64, BASE64URL_NOPAD};
 
     fn read_bytes(bytes: &[u8], format: Option<SecretFormat>) -> Option<Vec<u8>> {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, bytes).unwrap();
-        read(file.path(), format).ok().map(|secret| secret.to_vec())
+        parse(bytes, Algorithm::HmacSha256, format).ok().map(SecretBytes::expose_owned)
     }
 
     #[test]
@@ -82,14 +69,21 @@ mod tests {
             (BASE64URL_NOPAD.encode(&key), SecretFormat::Base64),
         ];
         for (text, format) in texts {
-            let notepad = format!("\u{feff}{text}\r\n");
-            let powershell: Vec<u8> = notepad.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            for saved in [text.as_bytes(), notepad.as_bytes(), &powershell] {
-                assert_eq!(read_bytes(saved, None), None);
-                assert_eq!(read_bytes(saved, Some(format)), Some(key.clone()));
-                assert_eq!(read_bytes(saved, Some(SecretFormat::Raw)), Some(saved.to_vec()));
+            for saved in text::saved_forms(&text) {
+                assert_eq!(read_bytes(&saved, None), None);
+                assert_eq!(read_bytes(&saved, Some(format)), Some(key.clone()));
+                assert_eq!(read_bytes(&saved, Some(SecretFormat::Raw)), (saved.len() <= 128).then_some(saved));
             }
         }
         assert_eq!(read_bytes(&key, Some(SecretFormat::Hex)), None);
+        let jwk = format!(r#"{{"kty": "oct", "k": "{}"}}"#, BASE64URL_NOPAD.encode(&key));
+        assert_eq!(read_bytes(jwk.as_bytes(), None), Some(key));
+    }
+
+    #[test]
+    fn names_the_length_that_was_read() {
+        let told = |bytes: &[u8], format| parse(bytes, Algorithm::Aes256Gcm, format).err().unwrap().message;
+        assert!(told(&[b'a'; 32], Some(SecretFormat::Hex)).starts_with("holds 16 bytes in hexadecimal, but"));
+        assert!(told(&[&[200; 32][..], b"\n"].concat(), None).starts_with("holds 33 bytes with its line end, but"));
     }
 }

@@ -1,7 +1,8 @@
 //! `claviger key import` and `key export`.
 
-use super::secret_file::{self, SecretFormat};
-use super::{Named, algorithms, der_or_raw, full, pair, shown, unique};
+use super::files::{read_private_key, read_recipient};
+use super::secret_file::SecretFormat;
+use super::{Named, algorithms, full, pair, shown, unique};
 use crate::failure::Failure;
 use crate::files::{self, Readers};
 use crate::output::{Report, warn};
@@ -10,16 +11,15 @@ use crate::{display, random};
 use clap::Args;
 use claviger_client::{Client, v1};
 use claviger_core::algorithm::{Algorithm, Purpose};
-use claviger_core::crypto::key_encoding;
 use claviger_core::crypto::key_wrap::WrapRecipient;
 use claviger_core::crypto::private::VALUE_BYTES_MAX;
 use claviger_core::secret::SecretBytes;
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 pub const IMPORT_EXAMPLES: &str = "\
-FILE holds a private key in PEM or DER, or an AES or HMAC key: raw, or as --format says. It is wrapped on this machine, so that only a node \
-can read it. Importing under the name of an imported key adds a version.
+FILE holds a private key in PEM, DER or JWK, or an AES or HMAC key: raw, as a JWK, or as --format says. It is wrapped on this machine, so \
+that only a node can read it. Importing under the name of an imported key adds a version.
 
 Examples:
   claviger key create wrapper --algorithm rsa_oaep_4096_sha256_aes_256
@@ -45,7 +45,7 @@ pub struct Import {
     /// A key of the same tenant, with the algorithm rsa_oaep_4096_sha256_aes_256.
     #[arg(long, value_name = "KEY")]
     wrapping_key: String,
-    /// How FILE holds an AES or HMAC key. Required if FILE is text.
+    /// How FILE holds a bare key. Required for an AES or HMAC key as text, and for a seed or a scalar.
     #[arg(long, value_name = "FORMAT", conflicts_with = "wrapped")]
     format: Option<SecretFormat>,
     /// FILE is wrapped already, by `key export` or by an HSM.
@@ -68,7 +68,7 @@ pub struct Export {
     /// The version.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: u32,
-    /// The recipient's RSA public key, of at least 3072 bits.
+    /// The recipient's RSA public key of at least 3072 bits, or a certificate with it.
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
     /// The file to write.
@@ -85,7 +85,7 @@ pub async fn import(ask: Import, settings: &Settings) -> Result<Report, Failure>
         .map_err(|_| Failure::new("--version-id must be the hexadecimal digits that `claviger key export` printed"))?;
     let wrapped_key = match ask.wrapped {
         true => files::read(&ask.file, VALUE_BYTES_MAX)?.to_vec(),
-        false => wrap(&client, &wrapping_key, &read_key(&ask.file, ask.algorithm, ask.format)?).await?,
+        false => wrap(&client, &wrapping_key, &read_private_key(&ask.file, ask.algorithm, ask.format)?).await?,
     };
     if ask.wrapped && version_id.is_empty() && ask.algorithm == Algorithm::Aes256Gcm {
         warn("without --version-id this key decrypts nothing that another cluster has encrypted with it");
@@ -103,19 +103,6 @@ pub async fn import(ask: Import, settings: &Settings) -> Result<Report, Failure>
     shown(answer.key, answer.revision)
 }
 
-/// Checks the key as a node would, so that the error can name the file.
-fn read_key(path: &Path, algorithm: Algorithm, format: Option<SecretFormat>) -> Result<SecretBytes, Failure> {
-    let is_raw = algorithm.check(Purpose::PublicKey).is_err();
-    if !is_raw && format.is_some() {
-        return Err(Failure::new("--format is only for AES and HMAC keys")
-            .next("give other keys in PEM or DER, without --format"));
-    }
-    let mut bytes = if is_raw { secret_file::read(path, format)? } else { der_or_raw(path, "PRIVATE KEY")? };
-    let key = SecretBytes::take(std::mem::take(&mut *bytes));
-    key_encoding::decode(algorithm, &key).map_err(|why| files::at(path, why))?;
-    Ok(key)
-}
-
 /// Wraps only for a wrapping key: with another RSA key, its users could unwrap the result.
 async fn wrap(client: &Client, wrapping_key: &str, key: &SecretBytes) -> Result<Vec<u8>, Failure> {
     let unfit = || {
@@ -129,12 +116,11 @@ async fn wrap(client: &Client, wrapping_key: &str, key: &SecretBytes) -> Result<
 }
 
 pub async fn export(ask: Export, settings: &Settings) -> Result<Report, Failure> {
-    let (name, der) = (full(&ask.key, settings)?, der_or_raw(&ask.to, "PUBLIC KEY")?);
-    WrapRecipient::parse(&der).map_err(|why| files::at(&ask.to, why))?;
+    let (name, der) = (full(&ask.key, settings)?, read_recipient(&ask.to)?);
     // Before the call, which uses the approvals up.
     files::refuse_existing(&[&ask.out], ask.force)?;
     drop(files::Part::create(&ask.out, Readers::Owner)?);
-    let public_key = pem::encode(&pem::Pem::new("PUBLIC KEY", der.to_vec())).replace('\r', "");
+    let public_key = pem::encode(&pem::Pem::new("PUBLIC KEY", der)).replace('\r', "");
     let answer = settings.client()?.export_key_version(&name, ask.version, &public_key).await?;
     files::replace(&ask.out, &answer.wrapped_key, Readers::Owner)?;
     let (file, algorithm, id) =

@@ -114,6 +114,7 @@ pub async fn restore(ask: Chosen, settings: &Settings) -> Result<Report, Failure
 /// A key with its policy and its versions, from `GetKey`.
 pub fn detailed(key: Option<v1::Key>, revision: u64) -> Result<Report, Failure> {
     let (mut report, key) = (shown(key.clone(), revision)?, key.unwrap_or_default());
+    report.json["next_version"] = next_version(&key).into();
     let Some(wait) = key.destroy_scheduled_duration else { return Ok(report) };
     let every = |every| format!("every {}, next at {}", period::text(every), time(key.next_rotation_time.as_ref()));
     report.text += &format!(
@@ -133,12 +134,17 @@ fn changed(key: Option<v1::Key>, revision: u64) -> Result<Report, Failure> {
     Ok(Report { text, ..shown(key, revision)? })
 }
 
+/// The version that `key prepare` has added to a signing key: it signs after the next rotation.
+fn next_version(key: &v1::Key) -> Option<u32> {
+    key.versions.last().map(|newest| newest.number).filter(|number| *number > key.primary_version)
+}
+
 const HEAD: [&str; 6] = ["version", "state", "origin", "created", "destruction", "last use"];
 
 fn version_table(key: &v1::Key, head: &[&str]) -> String {
     let row = |version: &v1::KeyVersion| {
         let cells = [
-            version.number.to_string(),
+            format!("{}{}", version.number, if next_version(key) == Some(version.number) { " (next)" } else { "" }),
             version_state(version).into(),
             if version.imported { "imported" } else { "generated" }.into(),
             time(version.create_time.as_ref()),

@@ -61,21 +61,33 @@ fn openssl_agrees_with_imported_keys_and_weak_ones_are_refused() {
             refused "not valid" app verify -k $1 -s theirs short
         }
         signs ec_sign_p384_sha384 p384 -sha384
+        app sign -k ec_sign_p384_sha384 --digest "$(sha384sum long | cut -c -96)" -o ours
+        openssl dgst -sha384 -prverify p384 -signature ours long
+        openssl dgst -sha384 -binary long | app verify -k ec_sign_p384_sha384 -s ours --digest -
+        refused "has 32 bytes" app sign -k ec_sign_p384_sha384 --digest <(sha256sum long)
         signs rsa_sign_pkcs1_2048_sha256 rsa -sha256
         signs rsa_sign_pss_2048_sha256 rsa -sha256 -sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:digest
+        refused "has PKCS #1 v1.5 padding" app verify -k rsa_sign_pss_2048_sha256 -s <(openssl dgst -sign rsa long) long
+        openssl dgst -sign rsa -sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:max -out salty long
+        refused "salt of 222 bytes" app verify -k rsa_sign_pss_2048_sha256 -s salty long
+        refused "not valid" app verify -k rsa_sign_pss_2048_sha256 -s salty short
         modulus=$(app key public rsa_sign_pss_2048_sha256 --format jwk | jq -r '.n + "=="' | basenc -d --base64url | basenc -w0 --base16)
         [ "Modulus=$modulus" = "$(openssl rsa -in rsa -noout -modulus)" ]
 
         printf 0123456789abcdef0123456789abcdef > secret
         refused "holds text" import hmac_sha512 secret; import hmac_sha512 secret --format raw
         app sign -k hmac_sha512 short | base64 -d | cmp - <(openssl dgst -sha512 -binary -hmac "$(cat secret)" short)
-        refused "more than 64 KiB" app sign -k hmac_sha512 long
+        refused "sha256sum < FILE" app sign -k hmac_sha512 long
+        refused "only for ECDSA and RSA" app sign -k hmac_sha512 --digest <(sha512sum long)
         refused "would replace it" app sign -k hmac_sha512 short -o short
 
         import rsa_decrypt_oaep_2048_sha256 rsa
         oaep() { openssl pkeyutl "$1" -inkey rsa -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:sha256; }
         oaep -encrypt < short | app decrypt -k rsa_decrypt_oaep_2048_sha256 | cmp - short
         app encrypt -k rsa_decrypt_oaep_2048_sha256 short | oaep -decrypt | cmp - short
+        openssl pkeyutl -encrypt -inkey rsa -pkeyopt rsa_padding_mode:oaep -in short -out with-sha1
+        refused "version N.*OAEP with sha256" app decrypt -k rsa_decrypt_oaep_2048_sha256 with-sha1
+        refused "add --base64" app decrypt -k rsa_decrypt_oaep_2048_sha256 <(base64 with-sha1)
 
         agrees() {
             import $1 $2; app key public $1 > ours
@@ -85,12 +97,60 @@ fn openssl_agrees_with_imported_keys_and_weak_ones_are_refused() {
         agrees ecdh_p384 p384 -algorithm ec -pkeyopt group:P-384
         agrees ecdh_x25519 x25519 -algorithm x25519
         refused "curve of this key" app decapsulate -k ecdh_p384 theirs
+        app decapsulate -k ecdh_x25519 theirs > shared; admin key rotate ecdh_x25519
+        refused "has 2 versions" app decapsulate -k ecdh_x25519 theirs
+        app decapsulate -k ecdh_x25519 --version 1 theirs | cmp - shared
 
-        refused "at least 2048 bits" import rsa_sign_pss_2048_sha256 <(openssl genrsa 1024)
+        refused "RSA key of 1024 bits" import rsa_sign_pss_2048_sha256 <(openssl genrsa 1024)
         refused "below 65,537" import rsa_sign_pss_2048_sha256 <(openssl genrsa -3 2048)
-        refused "another length" import rsa_sign_pss_3072_sha256 rsa
-        refused "of this algorithm" import ec_sign_p256_sha256 p384
+        refused "RSA key of 2048 bits" import rsa_sign_pss_3072_sha256 rsa
+        refused "algorithm ec_sign_p384_sha384" import ec_sign_p256_sha256 p384
         refused "passphrase" import ecdh_p384 <(openssl pkey -in p384 -aes256 -passout pass:secret)
+    "#,
+    );
+}
+
+#[test]
+fn keys_of_other_tools_are_imported_or_the_advice_works() {
+    let folder = Folder::new("other-tools").unwrap();
+    let _node = development_node(&folder);
+    shell(
+        &folder,
+        r#"
+        admin key create wrapper -a rsa_oaep_4096_sha256_aes_256
+        import() { admin key import "$1" "$2" -a "$1" --wrapping-key wrapper; }
+        same() { app key public $1 | cmp - <(openssl pkey -in $2 -pubout); }
+        advised() { refused "$1" import $2 $3; eval "import $2 $(grep -o '<([^)]*)' said | sed "s/FILE/$3 ${4:-}/")"; }
+        jwk() { /usr/bin/python3 -c 'import jwt, sys
+kind = jwt.algorithms.get_default_algorithms()[sys.argv[1]]
+print(kind.to_jwk(kind.prepare_key(sys.stdin.read())))' $1; }
+
+        pss() { openssl genpkey -quiet -algorithm rsa-pss -pkeyopt rsa_keygen_bits:2048 "${@/#/-pkeyopt=rsa_pss_keygen_}"; }
+        pss md:sha256 mgf1_md:sha256 saltlen:32 > pss; import rsa_sign_pss_2048_sha256 pss
+        app sign -k rsa_sign_pss_2048_sha256 pss -o ours; openssl dgst -sha256 -prverify pss -signature ours pss
+        refused "only signs with PSS" import rsa_sign_pkcs1_2048_sha256 pss
+        pss md:sha512 mgf1_md:sha512 > limited; advised "is limited" rsa_sign_pss_2048_sha256 limited
+
+        openssl req -x509 -newkey rsa:3072 -nodes -subj /CN=a -keyout rsa -out certificate
+        import rsa_sign_pkcs1_3072_sha256 <(jwk RS256 < rsa); same rsa_sign_pkcs1_3072_sha256 rsa
+        openssl pkcs12 -export -inkey rsa -in certificate -passout pass:word -out p12
+        advised "PKCS #12" rsa_sign_pss_3072_sha256 p12 "-passin pass:word"; same rsa_sign_pss_3072_sha256 rsa
+        refused "a P-521 key" import ecdh_p384 <(openssl ecparam -name secp521r1 -genkey)
+
+        for kind in ed25519 ecdsa; do ssh-keygen -q -t $kind -N '' -f $kind; done
+        refused "format of OpenSSH" import ec_sign_p256_sha256 ecdsa; eval "$(cut -s -d'`' -f2 said | sed s/FILE/ecdsa/g)"
+        import ec_sign_ed25519 ed25519
+        cmp <(app key public ec_sign_ed25519 | openssl pkey -pubin -outform der | tail -c 32) <(cut -d' ' -f2 ed25519.pub | base64 -d | tail -c 32)
+        import ec_sign_p256_sha256 ecdsa.copy; same ec_sign_p256_sha256 ecdsa.copy
+        import ecdh_p256 <(jwk ES256 < ecdsa.copy); same ecdh_p256 ecdsa.copy
+        cmp <(app decapsulate -k ecdh_p256 <(app key public ecdh_p256 --format jwk)) <(app decapsulate -k ecdh_p256 <(app key public ecdh_p256))
+
+        admin key create free --exportable
+        openssl rsa -in rsa -RSAPublicKey_out -out pkcs1; jwk RS256 < pkcs1 > public.jwk
+        for to in pkcs1 certificate public.jwk; do
+            admin key export free --version 1 --to $to -o $to.wrapped
+            head -c 384 $to.wrapped | openssl pkeyutl -decrypt -inkey rsa -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:sha256 > one-time
+        done
     "#,
     );
 }
@@ -260,6 +320,11 @@ assert jwt.decode(token, key.key, algorithms=[sys.argv[1]]) == {"sub": "app"}'
         app sign -k ec_sign_p256_sha256 --version 1 signed -o old; openssl dgst -sha256 -verify in-the-devices -signature old signed
         refused "only after a rotation" app sign -k ec_sign_p256_sha256 --version 5 signed
         [ "$(admin audit search --operation sign --output csv | grep -c SignVersion)" = 14 ]
+
+        app sign -k ec_sign_p256_sha256 --version 1 signed --output json > old.json
+        { app verify -k ec_sign_p256_sha256 -s old.json signed 2>&1 || true; } | grep -e 'give --version 1'
+        app verify -k ec_sign_p256_sha256 -s old.json --version 1 signed
+        [ "$(admin key get ec_sign_p256_sha256 | grep -o '^.* (next)')" = "5 (next)" ]
 
         admin key disable ec_sign_p256_sha256 --version 5
         admin key list | grep -E "/ec_sign_p256_sha256 +enabled"

@@ -1,0 +1,195 @@
+//! Recognizes the DER structures that hold keys, and converts those that a node does not take.
+
+use crate::failure::Failure;
+use crate::text::WipedBytes;
+use claviger_core::algorithm::{Algorithm, Family, Hash, RsaScheme};
+use claviger_core::crypto::key_encoding;
+use claviger_core::crypto::private::PrivateKey;
+use claviger_core::secret::SecretBytes;
+use pkcs8::der::asn1::{AnyRef, BitStringRef, UintRef};
+use pkcs8::der::{Decode, Encode, Reader, Tag, Tagged};
+use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef, SubjectPublicKeyInfoRef};
+use x509_parser::prelude::{FromDer, X509Certificate};
+use zeroize::Zeroizing;
+
+const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
+const RSA_PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
+const SHA_256: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1.101.3.4.2.1");
+const SHA_512: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1.101.3.4.2.3");
+
+/// The identifier of a curve or an algorithm, a name for its keys, and whether Claviger has such keys.
+const KINDS: &[(&str, &str, bool)] = &[
+    ("1.2.840.10045.3.1.7", "a P-256 key", true),
+    ("1.3.132.0.34", "a P-384 key", true),
+    ("1.3.101.110", "an X25519 key", true),
+    ("1.3.101.112", "an Ed25519 key", true),
+    ("1.3.132.0.33", "a P-224 key", false),
+    ("1.3.132.0.35", "a P-521 key", false),
+    ("1.3.132.0.10", "a secp256k1 key", false),
+    ("1.3.101.111", "an X448 key", false),
+    ("1.3.101.113", "an Ed448 key", false),
+    ("1.2.840.10040.4.1", "a DSA key", false),
+    ("2.16.840.1.101.3.4.3.17", "an ML-DSA-44 key", true),
+    ("2.16.840.1.101.3.4.3.18", "an ML-DSA-65 key", true),
+    ("2.16.840.1.101.3.4.3.19", "an ML-DSA-87 key", true),
+    ("2.16.840.1.101.3.4.4.2", "an ML-KEM-768 key", true),
+    ("2.16.840.1.101.3.4.4.3", "an ML-KEM-1024 key", true),
+    ("1.3.6.1.4.1.62253.25722", "an X-Wing key", true),
+];
+
+pub enum Structure {
+    /// PKCS #8, PKCS #1 or SEC 1.
+    PrivateKey,
+    /// PKCS #8 under a passphrase.
+    Encrypted,
+    /// A SubjectPublicKeyInfo.
+    PublicKey,
+    /// PKCS #1.
+    RsaPublicKey,
+    Certificate,
+    Pkcs12,
+    JavaKeyStore,
+    Unknown,
+}
+
+pub fn structure(bytes: &[u8]) -> Structure {
+    use Tag::{BitString, Integer, OctetString, Sequence};
+    match (bytes, &elements(bytes).iter().map(Tagged::tag).collect::<Vec<_>>()[..]) {
+        // Version 3. PKCS #12 may be in BER, without a length.
+        ([0x30, 0x80, 2, 1, 3, 0x30, ..] | [0x30, 0x82, _, _, 2, 1, 3, 0x30, ..], _) => Structure::Pkcs12,
+        ([0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, ..] | [0xce, 0xce, 0xce, 0xce, 0, 0, 0, ..], _) => Structure::JavaKeyStore,
+        (_, [Integer, Integer]) => Structure::RsaPublicKey,
+        (_, [Integer, _, ..]) => Structure::PrivateKey,
+        (_, [Sequence, OctetString]) => Structure::Encrypted,
+        (_, [Sequence, BitString]) => Structure::PublicKey,
+        (_, [Sequence, Sequence, BitString]) => Structure::Certificate,
+        _ => Structure::Unknown,
+    }
+}
+
+/// Empty unless `der` is one sequence.
+fn elements(der: &[u8]) -> Vec<AnyRef<'_>> {
+    AnyRef::from_der(der).map(children).unwrap_or_default()
+}
+
+fn children(sequence: AnyRef<'_>) -> Vec<AnyRef<'_>> {
+    let all = sequence.sequence(|reader| {
+        let mut all = Vec::new();
+        while !reader.is_finished() {
+            all.push(AnyRef::decode(reader)?);
+        }
+        Ok::<_, pkcs8::der::Error>(all)
+    });
+    all.unwrap_or_default()
+}
+
+/// The identifier of the key's curve or algorithm, and the key inside. For private keys, and for a SubjectPublicKeyInfo.
+fn identify(der: &[u8]) -> Option<(ObjectIdentifier, &[u8])> {
+    let kind = |algorithm: AlgorithmIdentifierRef<'_>| algorithm.parameters_oid().unwrap_or(algorithm.oid);
+    if let Ok(info) = PrivateKeyInfoRef::from_der(der) {
+        return Some((kind(info.algorithm), info.private_key.as_bytes()));
+    }
+    if let Ok(info) = SubjectPublicKeyInfoRef::from_der(der) {
+        return Some((kind(info.algorithm), info.subject_public_key.raw_bytes()));
+    }
+    match elements(der)[..] {
+        [_, scalar, curve, ..] if scalar.tag() == Tag::OctetString => {
+            Some((ObjectIdentifier::from_der(curve.value()).ok()?, der))
+        }
+        ref numbers => (numbers.len() >= 9).then_some((RSA, der)),
+    }
+}
+
+fn kind_of(oid: ObjectIdentifier) -> Option<(&'static str, bool)> {
+    KINDS.iter().find(|(known, ..)| *known == oid.to_string()).map(|(_, name, supported)| (*name, *supported))
+}
+
+/// Such as "an RSA key of 2048 bits".
+pub fn describe(der: &[u8]) -> Option<String> {
+    let (oid, key) = identify(der)?;
+    if oid != RSA && oid != RSA_PSS {
+        return Some(kind_of(oid).map_or(format!("a key of the type {oid}"), |(name, _)| name.into()));
+    }
+    // A private key has its version in front of the modulus.
+    let numbers = elements(key);
+    let modulus = numbers.get(usize::from(numbers.len() > 2))?.decode_as::<UintRef<'_>>().ok()?.as_bytes();
+    let bits = modulus.len() * 8 - modulus.first()?.leading_zeros() as usize;
+    Some(format!("an {} key of {bits} bits", if oid == RSA { "RSA" } else { "RSA-PSS" }))
+}
+
+/// Why Claviger cannot take a private key that may well be valid.
+pub fn unsupported(der: &[u8]) -> Option<&'static str> {
+    let (oid, key) = identify(der)?;
+    match kind_of(oid) {
+        None if oid == RSA => {
+            let has_size = |bits| describe(der).is_some_and(|what| what.ends_with(&format!(" {bits} bits")));
+            match [2048, 3072, 4096].into_iter().any(has_size) {
+                true => (elements(key).len() > 9).then_some("holds a key with more than two primes"),
+                false => Some("must hold an RSA key of 2048, 3072 or 4096 bits"),
+            }
+        }
+        None | Some((_, false)) => Some("holds a type of key that Claviger does not support"),
+        Some((name, true)) => (name.contains("ML-") && key.first() == Some(&0x04))
+            .then_some("holds only the expanded key, and Claviger needs its seed"),
+    }
+}
+
+/// The PKCS #1 key inside an RSA-PSS key (RFC 4055 §3.1), if its limits allow `algorithm`. Other keys stay as they are.
+pub fn without_pss_label(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Failure> {
+    let Some(info) = PrivateKeyInfoRef::from_der(der).ok().filter(|info| info.algorithm.oid == RSA_PSS) else {
+        return Ok(der);
+    };
+    let Family::Rsa(RsaScheme::Pss, _, hash) = algorithm.family() else {
+        return Err(Failure::new("holds an RSA-PSS key, which only signs with PSS")
+            .next("give an --algorithm that begins with rsa_sign_pss"));
+    };
+    let (oid, digest_bytes) = if hash == Hash::Sha512 { (SHA_512, 64) } else { (SHA_256, 32) };
+    let names_hash = |field: &AnyRef<'_>| field.value().windows(oid.as_bytes().len()).any(|at| at == oid.as_bytes());
+    // An absent hash is SHA-1. The length of the salt is a minimum.
+    let allows = |limits: AnyRef<'_>| match &children(limits)[..] {
+        [hash, mask, salt @ ..] => {
+            let is_short =
+                |salt: &AnyRef<'_>| <u8 as Decode>::from_der(salt.value()).is_ok_and(|bytes| bytes <= digest_bytes);
+            names_hash(hash) && names_hash(mask) && salt.first().is_none_or(is_short)
+        }
+        _ => false,
+    };
+    if info.algorithm.parameters.is_none_or(|limits| limits.is_null() || allows(limits)) {
+        return Ok(info.private_key.as_bytes());
+    }
+    Err(Failure::new("holds an RSA-PSS key that is limited to another hash, MGF1 hash or salt than this algorithm has")
+        .next("verifiers that know these limits will refuse the signatures; to drop them, give it as <(openssl rsa -in FILE -traditional)"))
+}
+
+/// A sequence of numbers, as both keys of PKCS #1 are.
+pub fn integers<const N: usize>(numbers: [&[u8]; N]) -> Option<WipedBytes> {
+    let numbers: Vec<_> = numbers.iter().map(|number| UintRef::new(number).ok()).collect::<Option<_>>()?;
+    encode(&<[UintRef<'_>; N]>::try_from(numbers).ok()?)
+}
+
+/// The SubjectPublicKeyInfo of a public key in PKCS #1.
+pub fn rsa_public_key_info(key: &[u8]) -> Option<Vec<u8>> {
+    let algorithm = AlgorithmIdentifierRef { oid: RSA, parameters: Some(AnyRef::NULL) };
+    let info = SubjectPublicKeyInfoRef { algorithm, subject_public_key: BitStringRef::from_bytes(key).ok()? };
+    Some(encode(&info)?.to_vec())
+}
+
+pub fn certified_key(certificate: &[u8]) -> Option<Vec<u8>> {
+    Some(X509Certificate::from_der(certificate).ok()?.1.public_key().raw.to_vec())
+}
+
+/// PKCS #8 for a seed or a scalar. Fails unless `public` is its raw public key.
+pub fn private_key_info(algorithm: Algorithm, secret: &[u8], public: &[u8]) -> Result<WipedBytes, Failure> {
+    let secret = SecretBytes::take(secret.to_vec());
+    let is_pair = |key: PrivateKey| identify(key.public_key()).is_some_and(|(_, own)| own == public);
+    key_encoding::encode(algorithm, &secret)
+        .filter(|_| PrivateKey::parse(algorithm, &secret).is_some_and(is_pair))
+        .map(|der| Zeroizing::new(der.expose_owned()))
+        .ok_or_else(|| Failure::new("is damaged: its private key does not belong to its public key"))
+}
+
+fn encode(value: &impl Encode) -> Option<WipedBytes> {
+    let mut der = Zeroizing::new(vec![0; value.encoded_len().ok()?.try_into().ok()?]);
+    value.encode_to_slice(&mut der).ok()?;
+    Some(der)
+}
