@@ -27,7 +27,7 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::Unauthenticated(why) => write!(f, "not authenticated: {why}"),
-            Error::Denied => f.write_str("denied: none of your roles allows this, or it does not exist"),
+            Error::Denied => f.write_str("denied: your rights do not allow this, or your certificate is denied"),
             Error::InvalidRequest(why) => write!(f, "refused: {why}"),
             Error::Unavailable(why) => write!(f, "unavailable: {why}"),
             Error::Internal(cause) => write!(f, "broken: {cause}"),

@@ -59,7 +59,7 @@ where
     let taken = Arc::new(Taken::default());
     let items = items(cluster.clone(), life.clone(), frames, taken.clone());
     let mut answers = life.node.service().pipeline(pipeline, items);
-    while let Some(Ok(PipelineAnswer { id, outcome })) = answers.next().await {
+    while let Some(Ok(PipelineAnswer { id, outcome, .. })) = answers.next().await {
         let Some((received, operation, next)) = taken.0.lock().remove(&id) else { continue };
         // An item has a page of its own, as every attempt.
         let answer = paged(&cluster, &life, &guest, (operation, next), outcome);

@@ -7,6 +7,7 @@ mod caller;
 mod matrix;
 mod operation;
 mod permit;
+mod requirement;
 mod rights;
 mod role;
 
@@ -15,6 +16,7 @@ pub use matrix::{MATRIX, Rule, SealView, Who};
 pub use operation::action::*;
 pub use operation::{Action, Cluster, Operation, Scope, action};
 pub use permit::{Denied, Permit, authorize};
+pub use requirement::requirement;
 pub use rights::Rights;
 pub use role::{DeniedRecord, GRANTS_MAX, GrantRecord, KeyGrant, RoleBinding, RoleKind, RoleSet, Use, UseSet};
 

@@ -126,6 +126,9 @@ fn reflect() -> impl tonic::server::NamedService
 + 'static {
     tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(DESCRIPTOR_SET)
+        // Clients such as grpcurl look up the types of an error's details, too.
+        .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()
-        .expect("the descriptor set was made by our own build")
+        .expect("the descriptor sets are compiled in")
 }

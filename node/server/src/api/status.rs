@@ -2,6 +2,7 @@
 
 use crate::session::CallFailed;
 use claviger_core::error::{Error, InvalidRequest, InvalidRequestKind, UnavailableKind};
+use claviger_core::policy::{Operation, requirement};
 use claviger_proto::v1;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
@@ -48,9 +49,13 @@ pub(super) fn of(failure: Error) -> Status {
 }
 
 /// The error of one item of a batch or stream. Its message repeats nothing that the caller sent.
-pub(super) fn item(failure: Error) -> v1::ItemError {
+pub(super) fn item(failure: Error, operation: Operation) -> v1::ItemError {
     let (code, reason) = row(&failure);
-    v1::ItemError { code: code.into(), reason: reason.into(), message: failure.to_string() }
+    let message = match failure {
+        Error::Denied => format!("denied: this item needs {}", requirement(operation)),
+        other => other.to_string(),
+    };
+    v1::ItemError { code: code.into(), reason: reason.into(), message }
 }
 
 fn row(failure: &Error) -> (Code, &'static str) {

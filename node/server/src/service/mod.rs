@@ -14,6 +14,7 @@ mod clock_watch;
 mod cluster_time;
 mod crypto;
 mod data_keys;
+mod denial;
 mod idle;
 mod items;
 mod key_transfer;

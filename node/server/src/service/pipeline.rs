@@ -66,6 +66,7 @@ pub enum PipelineDone {
 
 pub struct PipelineAnswer {
     pub id: u64,
+    pub operation: Operation,
     /// Its audit record is written.
     pub outcome: ItemOutcome,
 }
@@ -469,11 +470,12 @@ where
             return None;
         }
         self.room.give_back(bytes);
+        let operation = made.ctx.operation();
         let outcome = made.hand_over(last);
         if matches!(outcome.look(), Err(Error::Denied)) && self.service.shuts_out(&self.caller) {
             self.end_with(Error::Denied);
         }
-        Some(PipelineAnswer { id, outcome })
+        Some(PipelineAnswer { id, operation, outcome })
     }
 }
 

@@ -11,8 +11,7 @@ use claviger_core::decide::{IdempotencyKey, Requested};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Digest, KeyName, TxnId};
-use claviger_core::policy::{Caller, DeniedRecord, Operation, Rule, Unauthenticated, Who};
-use claviger_core::record::View as _;
+use claviger_core::policy::{Caller, Operation, Unauthenticated};
 use claviger_core::security_key::Confirmation;
 use claviger_core::{buggify, mutation};
 use claviger_env::runtime::{self, Instant};
@@ -262,31 +261,6 @@ impl RequestContext {
         self.caller.as_ref().map_err(|why| Error::Unauthenticated(*why))
     }
 
-    /// The message for a denied caller: its identity and what it asked for. It does not say whether the key exists.
-    pub(crate) fn denial(&self) -> String {
-        let denied =
-            |caller: &&Caller| self.service.ledger.view().record(&DeniedRecord::key(caller.key_hash())).is_some();
-        if let Some(caller) = self.caller.as_ref().ok().filter(denied) {
-            let (who, key) = (caller.identity(), caller.key_hash());
-            return format!("denied: an administrator has denied the certificate of {who} with the key hash {key}");
-        }
-        let who = self.caller.as_ref().map_or_else(|_| "you".to_owned(), |caller| caller.identity().to_string());
-        let (call, notes) = (self.operation.word(), self.notes.lock());
-        if let Some(Who::ObjectUsers(right)) = Rule::of(self.operation).map(|rule| rule.who) {
-            return format!(
-                "denied: {who} may not call {call}: that needs the right `{}` to the tenant's objects",
-                right.word()
-            );
-        }
-        match (&notes.keys.resource, &notes.keys.destination) {
-            (Some(key), None) => format!("denied: {who} may not call {call} for {key}, or there is no such key"),
-            (Some(key), Some(to)) => {
-                format!("denied: {who} may not call {call} for {key} and {to}, or one of them does not exist")
-            }
-            (None, _) => format!("denied: {who} may not call {call}: no role allows it, or it does not exist"),
-        }
-    }
-
     /// The message in place of "it does not exist" and "the name is taken", where the call is about keys.
     pub(crate) fn names_key(&self, refused: &InvalidRequest) -> Option<String> {
         let notes = self.notes.lock();
@@ -465,7 +439,10 @@ impl RequestContext {
     /// As [`RequestContext::close`], with a message that names the caller or the key.
     pub async fn finish<T>(self, answer: Result<T, Error>) -> Result<T, CallFailed> {
         let words = match &answer {
-            Err(Error::Denied) => Some(self.denial()),
+            Err(Error::Denied) => {
+                let keys = self.notes.lock().keys.clone();
+                self.caller().ok().map(|caller| self.service.denial(caller, self.operation, &keys))
+            }
             Err(Error::InvalidRequest(refused)) => self.names_key(refused),
             Ok(_) | Err(_) => None,
         };

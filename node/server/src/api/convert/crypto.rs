@@ -10,6 +10,7 @@ use crate::service::{
 use claviger_core::ciphertext::{OVERHEAD_BYTES, PLAINTEXT_BYTES_MAX, StreamHeader};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::KeyName;
+use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1;
 use claviger_proto::v1::{
@@ -105,7 +106,7 @@ pub(in crate::api) fn batch_encrypt_done(done: Batched<Encrypted>) -> v1::BatchE
     let revision = done.sequence;
     let outcome = |answer: Result<Encrypted, Error>| {
         let good = answer.map(|sealed| Outcome::Response(encrypt_done((sealed, revision))));
-        good.unwrap_or_else(|why| Outcome::Error(status::item(why)))
+        good.unwrap_or_else(|why| Outcome::Error(status::item(why, Operation::Encrypt)))
     };
     let result = |answer| v1::BatchEncryptResult { outcome: Some(outcome(answer)) };
     v1::BatchEncryptResponse { results: done.answers.into_iter().map(result).collect(), revision }
@@ -122,7 +123,7 @@ pub(in crate::api) fn batch_decrypt_done(done: Batched<Decrypted>) -> v1::BatchD
     let revision = done.sequence;
     let outcome = |answer: Result<Decrypted, Error>| {
         let good = answer.map(|clear| Outcome::Response(decrypt_done((clear, revision))));
-        good.unwrap_or_else(|why| Outcome::Error(status::item(why)))
+        good.unwrap_or_else(|why| Outcome::Error(status::item(why, Operation::Decrypt)))
     };
     let result = |answer| v1::BatchDecryptResult { outcome: Some(outcome(answer)) };
     v1::BatchDecryptResponse { results: done.answers.into_iter().map(result).collect(), revision }
@@ -139,7 +140,7 @@ pub(in crate::api) fn batch_re_encrypt_done(done: Batched<ReEncrypted>) -> v1::B
     let revision = done.sequence;
     let outcome = |answer: Result<ReEncrypted, Error>| {
         let good = answer.map(|sealed| Outcome::Response(re_encrypt_done((sealed, revision))));
-        good.unwrap_or_else(|why| Outcome::Error(status::item(why)))
+        good.unwrap_or_else(|why| Outcome::Error(status::item(why, Operation::ReEncrypt)))
     };
     let result = |answer| v1::BatchReEncryptResult { outcome: Some(outcome(answer)) };
     v1::BatchReEncryptResponse { results: done.answers.into_iter().map(result).collect(), revision }
@@ -163,7 +164,8 @@ pub(in crate::api) fn pipeline_answer(answer: PipelineAnswer) -> v1::PipelineRes
         PipelineDone::Decrypted(clear) => Outcome::Decrypt(decrypt_done((clear, revision))),
         PipelineDone::ReEncrypted(sealed) => Outcome::ReEncrypt(re_encrypt_done((sealed, revision))),
     };
-    let outcome = answer.outcome.into_inner().map_or_else(|why| Outcome::Error(status::item(why)), good);
+    let outcome =
+        answer.outcome.into_inner().map_or_else(|why| Outcome::Error(status::item(why, answer.operation)), good);
     v1::PipelineResponse { id: answer.id, outcome: Some(outcome) }
 }
 

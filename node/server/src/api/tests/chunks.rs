@@ -213,7 +213,7 @@ fn a_revocation_stops_a_stream_at_its_next_chunk() {
         let mut flow = Flow::begin(&test_node).await;
         flow.first_chunk().await;
         test_node.deny(&test_node.app).await;
-        let denied = "PermissionDenied: denied: none of your roles allows this, or it does not exist";
+        let denied = "PermissionDenied: denied: your rights do not allow this, or your certificate is denied";
         assert_eq!(flow.another().await, denied);
     });
 }
@@ -250,7 +250,10 @@ fn who_has_no_right_begins_no_stream() {
         let from = test_node.node.next_audit_record();
         let denied = |who: &str, call: &str, name: &str| {
             let (who, key) = (format!("spiffe://test/claviger/service/{who}"), key(name));
-            format!("PermissionDenied: denied: {who} may not call {call} for {key}, or there is no such key")
+            let right = call.trim_end_matches("Stream").to_lowercase();
+            format!(
+                "PermissionDenied: denied: {who} may not call {call} for {key}: that needs the right `{right}` to the key"
+            )
         };
         assert_eq!(test_node.seal_stream(vec![start("secret", &[])]).await.1, denied("app", "EncryptStream", "secret"));
         let stream = test_node.sealed_in(b"m", 1).await;

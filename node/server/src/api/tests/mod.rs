@@ -7,6 +7,7 @@ mod batch;
 mod chunks;
 mod clocks;
 mod cluster;
+mod errors;
 mod growth;
 mod health;
 mod key_lifecycle;
@@ -94,7 +95,7 @@ impl TestNode {
     }
 
     /// Replaces the rights of `app`.
-    async fn give(&self, grant: v1::KeyGrant) {
+    async fn grant(&self, grant: v1::KeyGrant) {
         let kinds = vec![v1::RoleKind::KeyUser.into()];
         let role =
             Some(v1::Role { identity: self.app.identity.to_string(), kinds, keys: vec![grant], ..Default::default() });

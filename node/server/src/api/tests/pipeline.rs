@@ -181,7 +181,7 @@ fn the_denial_of_a_certificate_ends_the_stream() {
         let mut heard = [line.hear().await, line.hear().await];
         heard.sort_unstable();
         assert_eq!(heard, ["2 PermissionDenied: denied", "3 PermissionDenied: denied"]);
-        let denied = "PermissionDenied: denied: none of your roles allows this, or it does not exist";
+        let denied = "PermissionDenied: denied: your rights do not allow this, or your certificate is denied";
         assert_eq!(line.hear().await, denied);
         let again = told(&Line::open(&test_node, &test_node.app).await.err().unwrap());
         let denied = "PermissionDenied: denied: an administrator has denied the certificate of spiffe://test/claviger/service/app";

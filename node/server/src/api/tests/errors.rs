@@ -1,0 +1,49 @@
+//! What a refused caller is told, and what it needs to read that.
+
+use super::*;
+use tonic_reflection::pb::v1::ServerReflectionRequest;
+use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+
+#[test]
+fn a_denial_names_the_missing_right_whether_or_not_the_key_exists() {
+    simulate(async {
+        let test_node = TestNode::found().await;
+        let (app, admin) = (&test_node.app, &test_node.admin);
+        let encrypts = async |who: &Person, name: &str| {
+            let denied = test_node.crypto().encrypt(who.asks(encrypt(name, b"m"))).await.unwrap_err();
+            denied.message().replace(&who.identity.to_string(), "WHO").replace(&key(name), "KEY")
+        };
+        let wanted = "denied: WHO may not call Encrypt for KEY: that needs the right `encrypt` to the key";
+        assert_eq!([encrypts(app, "secret").await, encrypts(app, "nowhere").await], [wanted; 2]);
+        assert_eq!(encrypts(admin, "a").await, format!("{wanted}, and an administrator cannot use keys"));
+
+        let roles =
+            RolesClient::new(test_node.node.routes()).list_roles(app.asks(v1::ListRolesRequest::default())).await;
+        let denied = told(&roles.unwrap_err());
+        assert!(denied.ends_with("ListRoles: that needs the role `administrator` or `auditor`"), "{denied}");
+
+        let batch = v1::BatchEncryptRequest { requests: vec![encrypt("secret", b"m")], read: None };
+        let mut results = test_node.crypto().batch_encrypt(app.asks(batch)).await.unwrap().into_inner().results;
+        let Some(v1::batch_encrypt_result::Outcome::Error(item)) = results.remove(0).outcome else { panic!("allowed") };
+        assert_eq!(item.message, "denied: this item needs the right `encrypt` to the key");
+    });
+}
+
+#[test]
+fn reflection_describes_the_details_of_errors() {
+    simulate(async {
+        let test_node = TestNode::found_with(|mut config| {
+            config.reflection = true;
+            config
+        })
+        .await;
+        for symbol in ["google.rpc.ErrorInfo", "google.rpc.BadRequest", "grpc.health.v1.Health"] {
+            let message_request = Some(MessageRequest::FileContainingSymbol(symbol.into()));
+            let asks = futures_util::stream::iter([ServerReflectionRequest { host: String::new(), message_request }]);
+            let answers = ServerReflectionClient::new(test_node.node.routes()).server_reflection_info(asks).await;
+            let answer = answers.unwrap().into_inner().message().await;
+            assert!(matches!(answer, Ok(Some(_))), "{symbol}: {answer:?}");
+        }
+    });
+}
