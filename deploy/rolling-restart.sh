@@ -131,7 +131,7 @@ node_says() { ask "first(.cluster.nodes[]? | select(.node == $1)) | $2"; }
 # Prints the first problem, or nothing if the cluster is healthy.
 trouble() {
   if [ -n "$silence" ]; then
-    echo "$silence"
+    jq -Rr '(fromjson? | .error? | "claviger: \(.message)" + if .next then "; \(.next)" else "" end) // .' <<<"$silence"
     return
   fi
   ask 'if .cluster == null then "no node tells how the cluster is"

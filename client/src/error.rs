@@ -2,7 +2,7 @@
 
 use crate::{channel::ConnectFailed, config::Endpoint, details};
 use claviger_proto::v1;
-use std::{fmt, path::PathBuf};
+use std::{collections::BTreeMap, fmt, path::PathBuf};
 use tonic::{Code, Status};
 
 /// Why a call failed. The variant says who must act next.
@@ -45,9 +45,9 @@ pub enum Error {
 /// Why no node could answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// Custodians must open the cluster.
+    /// A node is sealed, and no other could answer. Custodians must open it.
     Sealed,
-    /// The cluster was never initialized.
+    /// A node belongs to no cluster, and no other could answer.
     NotFounded,
     /// Too few nodes can reach each other.
     NoQuorum,
@@ -129,6 +129,10 @@ impl fmt::Display for Error {
             Error::Refused { message, .. } => write!(f, "refused: {message}"),
             Error::Denied { message } => write!(f, "denied: {message}"),
             Error::Unavailable { why: Why::Other, message, .. } => write!(f, "unavailable: {message}"),
+            Error::Unavailable { why: Why::Sealed, message, tried } => nodes_are(f, "sealed", message, tried),
+            Error::Unavailable { why: Why::NotFounded, message, tried } => {
+                nodes_are(f, "not initialized", message, tried)
+            }
             Error::Unavailable { why, message, .. } => write!(f, "{why}: {message}"),
             Error::Broken { message } => write!(f, "a node failed: {message}"),
             Error::Config(cause) => cause.fmt(f),
@@ -136,15 +140,31 @@ impl fmt::Display for Error {
     }
 }
 
+/// Names the nodes that answered with `message`, and the last outcome of each other one. It says nothing about the cluster: a node
+/// that was not asked or not reached may be open.
+fn nodes_are(f: &mut fmt::Formatter<'_>, state: &str, message: &str, tried: &[Tried]) -> fmt::Result {
+    let last: BTreeMap<String, &str> =
+        tried.iter().map(|one| (one.endpoint.to_string(), one.outcome.as_str())).collect();
+    let (these, others): (Vec<_>, Vec<_>) = last.into_iter().partition(|(_, outcome)| *outcome == message);
+    let these: Vec<String> = these.into_iter().map(|(node, _)| node).collect();
+    match &these[..] {
+        [] => return write!(f, "unavailable: {message}"),
+        [one] => write!(f, "the node at {one} is {state}")?,
+        several => write!(f, "the nodes at {} are {state}", several.join(", "))?,
+    }
+    let others: Vec<String> = others.iter().map(|(node, outcome)| format!("{node} ({outcome})")).collect();
+    if others.is_empty() { Ok(()) } else { write!(f, ", and no other could answer: {}", others.join(", ")) }
+}
+
 impl std::error::Error for Error {}
 
 impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Why::Sealed => "the cluster is sealed",
-            Why::NotFounded => "the cluster is not initialized",
+            Why::Sealed => "a node is sealed",
+            Why::NotFounded => "a node is not initialized",
             Why::NoQuorum => "the cluster has no quorum",
-            Why::Overloaded => "the cluster is overloaded",
+            Why::Overloaded => "a node is overloaded",
             Why::Deadline => "no answer came in time",
             Why::Unreachable => "no node can be reached",
             Why::Unknown => "the connection broke, and the call may or may not have been carried out",
@@ -297,7 +317,7 @@ mod tests {
             "refused: the key is disabled"
         );
         assert_eq!(item(Code::PermissionDenied, "denied", "denied: x"), "denied: x");
-        assert_eq!(item(Code::Unavailable, "sealed", "unavailable: x"), "the cluster is sealed: x");
+        assert_eq!(item(Code::Unavailable, "sealed", "unavailable: x"), "unavailable: x");
         assert_eq!(item(Code::Internal, "broken", "broken: x"), "a node failed: x");
     }
 }

@@ -1,7 +1,7 @@
 //! `claviger approval`: calls that wait until custodians approve them.
 
 use crate::custody;
-use crate::display::{heard, time, until};
+use crate::display::{counted, heard, time, until};
 use crate::failure::Failure;
 use crate::known_clusters::Trust;
 use crate::output::{Out, Report, table};
@@ -188,7 +188,7 @@ impl Shown {
             (None, 0) => {
                 "void: it has expired, the custodians have changed, or such calls need no approval now".to_owned()
             }
-            (None, wanted) => format!("{} of {wanted} approvals", self.approvals.len()),
+            (None, wanted) => format!("{} of {}", self.approvals.len(), counted(wanted, "approval")),
         }
     }
 
@@ -389,7 +389,11 @@ fn about(operation: Operation) -> &'static str {
 pub fn policy_text(policy: &v1::ApprovalPolicy) -> String {
     match policy.operations.is_empty() {
         true => format!("the policy lists no calls; {ALWAYS}"),
-        false => format!("{} need {} approvals each; {ALWAYS}", policy.operations.join(", "), policy.approvals),
+        false => format!(
+            "each call of {} needs {}; {ALWAYS}",
+            policy.operations.join(", "),
+            counted(policy.approvals, "approval")
+        ),
     }
 }
 

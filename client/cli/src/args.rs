@@ -28,12 +28,12 @@ const AFTER: &str = "\
 Exit codes:
   0  done
   1  not done; the error says what to do next
-  2  the cluster is sealed, or not initialized yet
+  2  sealed, or not initialized yet; the error names the nodes
   3  `operator status` only: no majority of nodes can be reached
   4  `audit unusual` only: it has found something
 
 JSON output (--output json) has a stable format: names as in the .proto files, bytes as lowercase hexadecimal (data keys and random bytes as Base64), times \
-as RFC 3339 in UTC, enums as their last words (`open`, `enabled`, `key_user`).
+as RFC 3339 in UTC, enums as their last words (`open`, `enabled`, `key_user`). An error is then the last line of the standard error, in JSON with its `reason`.
 
 Examples:
   claviger operator status

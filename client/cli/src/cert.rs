@@ -7,6 +7,7 @@ mod renew;
 mod signing_request;
 
 use crate::clock;
+use crate::display::counted;
 use crate::failure::Failure;
 use crate::files::{self, Readers};
 use crate::output::{self, Report};
@@ -357,8 +358,12 @@ fn until(days: Option<u64>, usual_s: u64, authority: &Facts) -> Result<u64, Fail
             Err(Failure::new("the authority has expired").next("make a new one with `claviger cert create-ca`"))
         }
         None => Ok(ends.min(now_s() + usual_s)),
-        Some(days) if days * DAY_S > left => Err(Failure::new("the certificate would outlive its authority")
-            .next(format!("ask for at most {} days, or make a new authority", left / DAY_S))),
+        Some(days) if days * DAY_S > left => {
+            Err(Failure::new("the certificate would outlive its authority").next(match left / DAY_S {
+                0 => "the authority expires within a day: make a new one".to_owned(),
+                most => format!("ask for at most {}, or make a new authority", counted(most, "day")),
+            }))
+        }
         Some(days) => Ok(now_s() + days * DAY_S),
     }
 }
@@ -479,15 +484,18 @@ pub fn as_json(facts: &Facts) -> Value {
 
 pub fn as_text(facts: &Facts) -> String {
     let who = if facts.authority { "an authority".to_owned() } else { facts.uris.join(", ") };
-    let expired = if facts.not_after.0 / 1_000 < now_s() { "  EXPIRED" } else { "" };
     let early = if facts.not_before.0 / 1_000 > now_s() { "  NOT VALID YET" } else { "" };
-    let days = (facts.not_after.0 / 1_000).saturating_sub(now_s()) / DAY_S;
+    let left = match (facts.not_after.0 / 1_000).checked_sub(now_s()).map(|left| left / DAY_S) {
+        None => " EXPIRED".to_owned(),
+        Some(0) => "(in less than a day)".to_owned(),
+        Some(days) => format!("(in {})", counted(days, "day")),
+    };
     let mut text = format!("identity     {who}\nissuer       {}\nkey hash     {}\n", facts.issuer, facts.key_hash);
     if !facts.hosts.is_empty() {
         text += &format!("hosts        {}\n", facts.hosts.join(", "));
     }
     text += &format!("valid from   {}{early}\n", facts.not_before);
-    text + &format!("expires      {} (in {days} days){expired}\n", facts.not_after)
+    text + &format!("expires      {} {left}\n", facts.not_after)
 }
 
 #[cfg(test)]

@@ -10,13 +10,17 @@ use claviger_core::name::{Digest, KeyHash};
 use claviger_core::policy::Use;
 use claviger_core::time::UnixMs;
 use serde_json::{Value, json};
+use std::fmt::Display;
 use std::str::FromStr;
 
 /// Reads a number of 32 hexadecimal digits that was read out to the user. Case and blanks do not matter.
 pub fn heard<T: FromStr>(typed: &str) -> Result<T, String> {
     let digits: String = typed.chars().filter(|c| !c.is_whitespace()).collect();
     let wrong = |_| {
-        format!("the number has 32 digits, 0 to 9 and a to f, but {} characters were typed", digits.chars().count())
+        format!(
+            "the number has 32 digits, 0 to 9 and a to f, but you typed {}",
+            counted(digits.chars().count(), "character")
+        )
     };
     digits.to_lowercase().parse().map_err(wrong)
 }
@@ -48,8 +52,8 @@ pub fn timestamp(at: UnixMs) -> prost_types::Timestamp {
 }
 
 /// `1 key`, `2 keys`.
-pub fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+pub fn counted<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
 }
 
 /// What follows "There": `is 1 key`, `are 2 keys`.

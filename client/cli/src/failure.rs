@@ -1,7 +1,10 @@
 //! Errors of commands: what is wrong, what to do next, and the exit code.
 
 use crate::clock;
+use crate::output::Format;
 use claviger_client::{ConfigError, Error, StreamError, Tried, Why};
+use claviger_core::policy::{Operation, requirement};
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::ExitCode;
@@ -17,6 +20,8 @@ pub const EXIT_UNUSUAL: u8 = 4;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Failure {
     pub message: String,
+    /// For programs: a word of `docs/errors.md`.
+    pub reason: Box<str>,
     /// What to do about it.
     pub next: Option<String>,
     /// 1, or 2 if the cluster is sealed.
@@ -27,7 +32,7 @@ pub struct Failure {
 
 impl Failure {
     pub fn new(message: impl Into<String>) -> Self {
-        Failure { message: message.into(), next: None, exit: EXIT_FAILED, passes: false }
+        Failure { message: message.into(), reason: "failed".into(), next: None, exit: EXIT_FAILED, passes: false }
     }
 
     #[must_use]
@@ -36,13 +41,32 @@ impl Failure {
         self
     }
 
-    /// Prints the error to standard error.
-    pub fn tell(&self) -> ExitCode {
-        let mut err = std::io::stderr().lock();
-        let _ = writeln!(err, "claviger: {}", self.message); // ignored: there is no other place to report it
-        if let Some(next) = &self.next {
-            let _ = writeln!(err, "  next: {next}");
+    #[must_use]
+    pub fn because(self, reason: &str) -> Self {
+        Failure { reason: reason.into(), ..self }
+    }
+
+    /// Rewrites the denial of a preparatory call, so that it names what `purpose` needs.
+    #[must_use]
+    pub fn on_the_way_to(self, purpose: Operation) -> Self {
+        match self.message.split_once(" may not call ") {
+            Some((who, call)) if &*self.reason == "denied" && !call.starts_with(purpose.word()) => {
+                let message = format!("{who} may not call {}: that needs {}", purpose.word(), requirement(purpose));
+                Failure { message, ..self }
+            }
+            _ => self,
         }
+    }
+
+    /// Prints the error to standard error, also as JSON: scripts take the standard output for a result, such as a ciphertext.
+    pub fn tell(&self, format: Format) -> ExitCode {
+        let Failure { message, reason, next, .. } = self;
+        let text = match (format, next) {
+            (Format::Json, _) => json!({ "error": { "reason": reason, "message": message, "next": next } }).to_string(),
+            (Format::Table | Format::Csv, Some(next)) => format!("claviger: {message}\n  next: {next}"),
+            (Format::Table | Format::Csv, None) => format!("claviger: {message}"),
+        };
+        let _ = writeln!(std::io::stderr().lock(), "{text}"); // ignored: there is no other place to report it
         ExitCode::from(self.exit)
     }
 
@@ -71,14 +95,14 @@ impl From<ConfigError> for Failure {
                 "check --tls-ca, --tls-cert and --tls-key, or CLAVIGER_CA, CLAVIGER_CERT and CLAVIGER_KEY_FILE"
             }
         };
-        Failure::new(cause.to_string()).next(next)
+        Failure::new(cause.to_string()).because("config").next(next)
     }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let message = error.to_string();
-        match error {
+        let (message, reason) = (error.to_string(), reason(&error).to_owned());
+        let failure = match error {
             // The call waits for approvals: it was not refused.
             Error::Refused { reason, message, .. } if reason == "unapproved" => refused(message, &reason),
             Error::Refused { reason, .. } => refused(message, &reason),
@@ -90,14 +114,39 @@ impl From<Error> for Failure {
                 "get a certificate with a new key; if this one was denied by mistake, an administrator runs `claviger \
                  role allow KEY_HASH`",
             ),
-            Error::Denied { .. } => Failure::new(message).next(
-                "`claviger cert show FILE` shows who you are; an administrator gives rights with `claviger role grant`, \
-                 but cannot use keys",
-            ),
+            Error::Denied { .. } if message.contains("an administrator cannot use keys") => Failure::new(message)
+                .next("use the certificate of a program that has this right: --tls-cert FILE --tls-key FILE"),
+            Error::Denied { .. } if message.contains("[founders]") => {
+                Failure::new(message).next("use the certificate of such an identity: --tls-cert FILE --tls-key FILE")
+            }
+            Error::Denied { .. } => Failure::new(message)
+                .next("ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours"),
             Error::Unavailable { why, tried, .. } => Failure { passes: true, ..unavailable(message, why, &tried) },
             Error::Broken { .. } => Failure::new(message).next("an operator should read the node's log"),
             Error::Config(cause) => cause.into(),
-        }
+        };
+        failure.because(&reason)
+    }
+}
+
+fn reason(error: &Error) -> &str {
+    match error {
+        Error::Refused { reason, .. } if reason.is_empty() => "failed",
+        Error::Refused { reason, .. } => reason,
+        Error::Denied { .. } => "denied",
+        Error::Unavailable { why, .. } => match why {
+            Why::Sealed => "sealed",
+            Why::NotFounded => "not_founded",
+            Why::NoQuorum => "no_quorum",
+            Why::Overloaded => "overloaded",
+            Why::Deadline => "deadline",
+            Why::Unreachable => "unreachable",
+            Why::Unknown => "unknown",
+            Why::Leaving => "leaving",
+            Why::Other => "unavailable",
+        },
+        Error::Broken { .. } => "broken",
+        Error::Config(_) => "config",
     }
 }
 
@@ -178,7 +227,8 @@ fn unavailable(message: String, why: Why, tried: &[Tried]) -> Failure {
     match why {
         Why::Sealed => Failure::sealed(
             message,
-            "custodians open it: `claviger custodian offer SHARE_FILE --identity FILE`; `claviger operator status` shows progress",
+            "other nodes may be open: `claviger operator status` shows all, and --addr takes several; custodians open a sealed \
+             node with `claviger custodian offer SHARE_FILE --identity FILE`",
         ),
         Why::NotFounded => Failure::sealed(message, NO_CLUSTER),
         Why::Unreachable => {

@@ -2,6 +2,7 @@
 
 use crate::ciphertext::recognize;
 use crate::crypt::CIPHERTEXT_BYTES_MAX;
+use crate::display::counted;
 use crate::failure::{EXIT_FAILED, Failure};
 use crate::output::{Report, table, warn};
 use crate::stream::Source;
@@ -97,7 +98,7 @@ fn in_chunks(bytes: u64) -> Option<u64> {
 impl Facts {
     fn row(&self, name: String) -> Vec<String> {
         let CiphertextHeader { key, version, .. } = self.header;
-        vec![name, key.to_string(), version.to_string(), format!("{} bytes", self.plaintext_bytes)]
+        vec![name, key.to_string(), version.to_string(), counted(self.plaintext_bytes, "byte")]
     }
 
     fn json(&self, name: &str) -> Value {

@@ -1,5 +1,6 @@
 //! `claviger key`: keys and their life cycle.
 
+mod algorithm;
 mod der;
 mod files;
 mod jwk;
@@ -14,10 +15,11 @@ pub use files::read_public_key;
 
 use crate::display::{KEY_HEAD, key_json, key_row};
 use crate::failure::Failure;
-use crate::output::{Report, table};
+use crate::new_tenant;
+use crate::output::{Report, table, warn};
 use crate::period;
 use crate::settings::Settings;
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use algorithm::algorithms;
 use clap::{ArgGroup, Args, Subcommand};
 use claviger_client::{Client, Error, v1};
 use claviger_core::algorithm::{Algorithm, Family};
@@ -25,7 +27,6 @@ use claviger_core::key::{VERSIONS_MANY, VERSIONS_MAX};
 use prost_types::Duration;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 pub const EXAMPLES: &str = "\
 A short name means a key of the default tenant: `invoices` is tenants/default/keys/invoices.
@@ -138,19 +139,6 @@ pub struct Create {
     exportable: bool,
 }
 
-fn algorithms() -> impl TypedValueParser<Value = Algorithm> {
-    static NAMES: LazyLock<Vec<String>> =
-        LazyLock::new(|| Algorithm::ALL.iter().map(|known| known.word().to_lowercase()).collect());
-    // Without the alias, clap suggests ecdh_x25519 for it.
-    let value = |name: &'static String| {
-        PossibleValue::new(name.as_str()).aliases((name == "ec_sign_ed25519").then_some("ed25519"))
-    };
-    PossibleValuesParser::new(NAMES.iter().map(value)).try_map(|name| match name.to_uppercase().as_str() {
-        "ED25519" => Ok(Algorithm::EcSignEd25519),
-        name => Algorithm::from_word(name).ok_or("unknown"),
-    })
-}
-
 /// Which keys.
 #[derive(Args)]
 pub struct List {
@@ -261,7 +249,7 @@ async fn create(ask: Create, settings: &Settings) -> Result<Report, Failure> {
     let name = settings.key_name(&ask.name)?.to_string();
     let labels = unique(ask.labels)?;
     let request = v1::CreateKeyRequest {
-        name,
+        name: name.clone(),
         algorithm: ask.algorithm as i32,
         labels,
         rotation_period: ask.rotate_every,
@@ -271,8 +259,9 @@ async fn create(ask: Create, settings: &Settings) -> Result<Report, Failure> {
         ..Default::default()
     };
     let takes_seconds = matches!(ask.algorithm.family(), Family::Rsa(..));
-    let answer =
-        if takes_seconds { settings.patient_client()? } else { settings.client()? }.create_key(request).await?;
+    let client = if takes_seconds { settings.patient_client()? } else { settings.client()? };
+    let answer = client.create_key(request).await?;
+    new_tenant::warn_if_first_key(&client, &name).await;
     check_policy_known(
         &answer.key,
         ask.rotate_every.or(ask.destroy_after).is_some() || ask.protected || ask.exportable,
@@ -305,15 +294,16 @@ async fn update(ask: Update, settings: &Settings) -> Result<Report, Failure> {
     shown(answer.key, answer.revision)
 }
 
-/// All keys of a tenant that the caller may see, and the revision of the last page.
+/// All keys of a tenant that the caller may see, by name, and the revision of the last page.
 pub async fn all(client: &Client, tenant: &str) -> Result<(Vec<v1::Key>, u64), Failure> {
     let mut request =
         v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: PAGE_SIZE, ..Default::default() };
-    let mut keys = Vec::new();
+    let mut keys: Vec<v1::Key> = Vec::new();
     loop {
         let page = client.list_keys(request.clone()).await?;
         keys.extend(page.keys);
         if page.next_page_token.is_empty() {
+            keys.sort_by(|a, b| a.name.cmp(&b.name));
             return Ok((keys, page.revision));
         }
         request.page_token = page.next_page_token;
@@ -326,6 +316,9 @@ async fn list(ask: List, settings: &Settings) -> Result<Report, Failure> {
         None => settings.tenant()?,
     };
     let (keys, revision) = all(&settings.client()?, tenant.as_str()).await?;
+    if keys.is_empty() && tenant.as_str() != "default" {
+        warn(&format!("the tenant {tenant} has no keys that you may see; `claviger tenant list` shows the tenants"));
+    }
     let rows: Vec<Vec<String>> = keys.iter().map(key_row).collect();
     let json = json!({ "keys": keys.iter().map(key_json).collect::<Vec<_>>(), "revision": revision });
     Ok(Report::new(json, table(&KEY_HEAD, &rows)))

@@ -27,6 +27,7 @@ mod key;
 mod known_clusters;
 mod lines;
 mod members;
+mod new_tenant;
 mod object;
 mod offer;
 mod offline;
@@ -35,6 +36,7 @@ mod operator;
 mod output;
 mod period;
 mod proof;
+mod purpose;
 mod random;
 mod recover;
 mod reencrypt;
@@ -57,9 +59,9 @@ mod transcripts;
 mod whoami;
 mod x509;
 
-use args::{Cli, Verb};
+use args::{Cli, Global, Verb};
 use clap::error::ErrorKind;
-use clap::{CommandFactory, FromArgMatches};
+use clap::{CommandFactory, FromArgMatches, ValueEnum};
 use claviger_host::variables;
 use failure::Failure;
 use output::{Format, Out, Report};
@@ -87,25 +89,44 @@ fn clean(usage: clap::Error) -> clap::Error {
 /// Usage errors exit with 1: clap's own 2 means "sealed" here.
 fn told(usage: &clap::Error) -> ExitCode {
     let asked_for = matches!(usage.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
+    if !asked_for && format_without_clap() == Format::Json {
+        let text = usage.to_string();
+        return Failure::new(text.trim_start_matches("error: ").trim_end()).because("usage").tell(Format::Json);
+    }
     let _ = usage.print(); // ignored: there is no other place to report it
     if asked_for { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// The format for a usage error. clap stops at the first mistake, which may stand before `--output`.
+fn format_without_clap() -> Format {
+    let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    let value = |option: &str, variable: &str| {
+        let apart = words.iter().skip_while(|word| *word != option).nth(1).cloned();
+        let joined = words.iter().find_map(|word| word.strip_prefix(option)?.strip_prefix('=').map(str::to_owned));
+        apart.or(joined).or_else(|| std::env::var(variable).ok().filter(|value| !value.is_empty()))
+    };
+    let global = Global { config: value("--config", "CLAVIGER_CONFIG").map(Into::into), ..Global::default() };
+    match value("--output", "CLAVIGER_OUTPUT") {
+        Some(word) => Format::from_str(&word, false).unwrap_or_default(),
+        None => Settings::gather(&global).map(|settings| settings.output).unwrap_or_default(),
+    }
+}
+
 fn run(cli: Cli) -> ExitCode {
-    let ended = Settings::gather(&cli.global).and_then(|settings| {
-        if settings.output == Format::Csv && !cli.verb.has_csv() {
-            return Err(
-                Failure::new("only `claviger audit search` writes CSV").next("use --output json or --output table")
-            );
-        }
-        let out = Out::new(settings.output);
-        let report = dispatch(cli.verb, &settings, &out)?;
-        out.show(&report)?;
-        Ok(report.exit)
-    });
-    match ended {
-        Ok(exit) => ExitCode::from(exit),
-        Err(failure) => failure.tell(),
+    let settings = match Settings::gather(&cli.global) {
+        Ok(settings) => settings,
+        Err(failure) => return failure.because("config").tell(cli.global.output.unwrap_or_default()),
+    };
+    if settings.output == Format::Csv && !cli.verb.has_csv() {
+        let failure = Failure::new("only `claviger audit search` writes CSV");
+        return failure.next("use --output json or --output table").tell(settings.output);
+    }
+    let (out, purpose) = (Out::new(settings.output), purpose::of(&cli.verb));
+    let ended = dispatch(cli.verb, &settings, &out).and_then(|report| out.show(&report).map(|()| report.exit));
+    match (ended, purpose) {
+        (Ok(exit), _) => ExitCode::from(exit),
+        (Err(failure), Some(purpose)) => failure.on_the_way_to(purpose).tell(settings.output),
+        (Err(failure), None) => failure.tell(settings.output),
     }
 }
 

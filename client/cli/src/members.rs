@@ -2,7 +2,7 @@
 //! interrupted and given again: it continues where it stopped.
 
 use crate::clock::now;
-use crate::display::seal_state;
+use crate::display::{counted, seal_state};
 use crate::failure::Failure;
 use crate::files::{self, Readers, at};
 use crate::output::{Out, Report, table};
@@ -203,9 +203,10 @@ pub async fn join(ask: &Join, settings: &Settings) -> Result<Report, Failure> {
     Ok(Report::new(
         json,
         format!(
-            "{file}: join ticket for node {}, valid for {} hours\non the new host: clavigerd run --config FILE --join \
+            "{file}: join ticket for node {}, valid for {}\non the new host: clavigerd run --config FILE --join \
              {file}",
-            ask.node, ask.hours
+            ask.node,
+            counted(ask.hours, "hour")
         ),
     ))
 }

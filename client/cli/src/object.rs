@@ -116,6 +116,7 @@ impl Named {
             return Ok(format!("{parent}/objects/{named}"));
         }
         let missing = Failure::new(format!("there is no object {named:?} in {parent}"))
+            .because("not_found")
             .next("`claviger object list` shows them; --tenant names another tenant");
         let mut found = client.list_objects(v1::ListObjectsRequest { parent, named, ..Default::default() }).await?;
         Ok(found.objects.pop().ok_or(missing)?.name)

@@ -3,6 +3,7 @@
 
 use crate::ciphertext::recognize;
 use crate::crypt::{CIPHERTEXT_BYTES_MAX, Job};
+use crate::display::counted;
 use crate::failure::Failure;
 use crate::files::{self, Readers};
 use crate::key::pair;
@@ -157,7 +158,7 @@ async fn send(ask: &Ask, load: Load, client: &Client, progress: &mut Progress) -
     let requests = load.ciphertexts.into_iter().map(|ciphertext| ask.about(ciphertext)).collect();
     let each = client.re_encrypt_batch(requests).await.map_err(|error| {
         let failure = Failure::from(error);
-        Failure { message: format!("{} ({} files were done before)", failure.message, progress.done), ..failure }
+        Failure { message: format!("{} ({} done before)", failure.message, counted(progress.done, "file")), ..failure }
     })?;
     progress.write(&load.paths, each);
     Ok(())
@@ -188,10 +189,11 @@ impl Progress {
 
     fn report(self, all: usize) -> Result<Report, Failure> {
         if self.left.is_empty() {
-            return Ok(Report::new(json!({ "files": all }), format!("{all} files re-encrypted")));
+            return Ok(Report::new(json!({ "files": all }), format!("{} re-encrypted", counted(all, "file"))));
         }
         let left = self.left.join("\n  ");
-        let message = format!("{} of {all} files are unchanged:\n  {left}", self.left.len());
+        let are = if self.left.len() == 1 { "is" } else { "are" };
+        let message = format!("{} of {} {are} unchanged:\n  {left}", self.left.len(), counted(all, "file"));
         let others = if self.done == 0 { "" } else { "; the others are done" };
         Err(Failure::new(message)
             .next(format!("correct these errors, and give the command again for these files{others}")))

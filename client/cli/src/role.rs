@@ -2,7 +2,7 @@
 
 mod rights;
 
-use crate::display::{ROLE_HEAD, ROLES, key_hash, role_json, role_row};
+use crate::display::{ROLE_HEAD, ROLES, key_hash, quoted, role_json, role_row, second, time};
 use crate::failure::Failure;
 use crate::files::at;
 use crate::output::{Report, table};
@@ -13,7 +13,7 @@ use claviger_client::{Client, v1};
 use claviger_core::name::{Identity, KeyHash};
 use claviger_core::policy::Use;
 use serde_json::json;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
 Examples:
@@ -47,7 +47,12 @@ const ALLOW_EXAMPLES: &str = "\
 Examples:
   claviger role allow --file pki/app.crt
   claviger role allow 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
-const DENIED_EXAMPLES: &str = "Examples:\n  claviger role denied";
+const DENIED_EXAMPLES: &str = "\
+The cluster knows only a certificate's key hash, not its holder. `claviger cert show FILE` prints the hash of a certificate, and \
+`claviger audit search --output json` that of each call.
+
+Examples:
+  claviger role denied";
 
 /// Roles per page of a list.
 const PAGE_SIZE: u32 = 256;
@@ -79,7 +84,7 @@ pub enum Verb {
     /// Accept a refused certificate again.
     #[command(after_help = ALLOW_EXAMPLES)]
     Allow(Hash),
-    /// List the key hashes that are refused.
+    /// List the refused certificates: their key hashes, who denied them, and when.
     #[command(after_help = DENIED_EXAMPLES)]
     Denied,
 }
@@ -142,7 +147,7 @@ pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
             Ok(Report::new(json!({ "revision": answer.revision }), format!("{} has no rights now", ask.identity)))
         }
         Verb::Deny(ask) => {
-            let hash = hash(&ask)?;
+            let hash = hash(&ask, "deny")?;
             let answer = settings.client()?.deny_certificate(hash.0).await?;
             Ok(Report::new(
                 json!({ "revision": answer.revision }),
@@ -150,7 +155,7 @@ pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
             ))
         }
         Verb::Allow(ask) => {
-            let hash = hash(&ask)?;
+            let hash = hash(&ask, "allow")?;
             let answer = settings.client()?.allow_certificate(hash.0).await?;
             Ok(Report::new(
                 json!({ "revision": answer.revision }),
@@ -250,9 +255,14 @@ fn granted(key: &str, settings: &Settings) -> Result<String, Failure> {
     }
 }
 
-fn hash(ask: &Hash) -> Result<KeyHash, Failure> {
+fn hash(ask: &Hash, verb: &str) -> Result<KeyHash, Failure> {
     match (&ask.key_hash, &ask.file) {
-        (Some(text), _) => text.parse().map_err(|bad| Failure::new(format!("the key hash: {bad}"))),
+        (Some(text), _) => text.parse().map_err(|bad| {
+            // Not any text: it may be a secret that was pasted.
+            let file = if Path::new(text).is_file() { quoted(text) } else { "CERTIFICATE".into() };
+            Failure::new(format!("the key hash: {bad}"))
+                .next(format!("to name a certificate by its file: `claviger role {verb} --file {file}`"))
+        }),
         (None, Some(file)) => {
             let caller = x509::read(file)?.into_iter().find(|facts| !facts.authority);
             let authority =
@@ -284,16 +294,37 @@ pub async fn all(client: &Client) -> Result<(Vec<v1::Role>, u64), Failure> {
 
 async fn list(settings: &Settings) -> Result<Report, Failure> {
     let (roles, revision) = all(&settings.client()?).await?;
-    let rows: Vec<Vec<String>> = roles.iter().map(role_row).collect();
+    let mut rows: Vec<Vec<String>> = roles.iter().map(role_row).collect();
+    rows.sort_unstable();
     let json = json!({ "roles": roles.iter().map(role_json).collect::<Vec<_>>(), "revision": revision });
     Ok(Report::new(json, table(&ROLE_HEAD, &rows)))
 }
 
+/// The denied certificates, oldest first, and the revision.
+pub async fn denied_certificates(client: &Client) -> Result<(Vec<v1::DeniedCertificate>, u64), Failure> {
+    let v1::ListDeniedCertificatesResponse { key_hashes, revision, mut certificates } =
+        client.denied_certificates().await?;
+    // Nodes of 0.2.0 send only the hashes.
+    if certificates.is_empty() {
+        certificates
+            .extend(key_hashes.into_iter().map(|key_hash| v1::DeniedCertificate { key_hash, ..Default::default() }));
+    }
+    certificates.sort_by_key(|one| one.deny_time.map(|at| (at.seconds, at.nanos)));
+    Ok((certificates, revision))
+}
+
+pub fn denied_row(one: &v1::DeniedCertificate) -> [String; 3] {
+    [key_hash(&one.key_hash), second(one.deny_time.as_ref()), one.denied_by.clone()]
+}
+
 async fn denied(settings: &Settings) -> Result<Report, Failure> {
-    let answer = settings.client()?.denied_certificates().await?;
-    let hashes: Vec<String> = answer.key_hashes.iter().map(|h| key_hash(h)).collect();
-    let rows: Vec<Vec<String>> = hashes.iter().map(|h| vec![h.clone()]).collect();
-    Ok(Report::new(json!({ "key_hashes": hashes, "revision": answer.revision }), table(&["refused key"], &rows)))
+    let (all, revision) = denied_certificates(&settings.client()?).await?;
+    let hashes: Vec<String> = all.iter().map(|one| key_hash(&one.key_hash)).collect();
+    let as_json = |one: &v1::DeniedCertificate| json!({ "key_hash": key_hash(&one.key_hash), "denied_by": one.denied_by, "deny_time": time(one.deny_time.as_ref()) });
+    let certificates: Vec<_> = all.iter().map(as_json).collect();
+    let rows: Vec<Vec<String>> = all.iter().map(|one| denied_row(one).to_vec()).collect();
+    let json = json!({ "key_hashes": hashes, "certificates": certificates, "revision": revision });
+    Ok(Report::new(json, table(&["refused key", "since", "denied by"], &rows)))
 }
 
 #[cfg(test)]

@@ -111,7 +111,7 @@ impl Settings {
         let endpoints = addr.parse().map_err(|bad| match bad {
             ConfigError::BadAddress => {
                 let next = Failure::from(bad).next.unwrap_or_default();
-                Failure::new(format!("{addr:?} is not a list of addresses host:port")).next(next)
+                Failure::new(format!("{addr:?} is not a list of addresses host:port")).because("config").next(next)
             }
             bad => bad.into(),
         })?;
@@ -157,6 +157,7 @@ impl Settings {
 fn wanted(path: &Option<PathBuf>, option: &str, variable: &str, key: &str) -> Result<PathBuf, Failure> {
     path.clone().ok_or_else(|| {
         Failure::new(format!("{option} is not given"))
+            .because("config")
             .next(format!("give {option} FILE, set {variable}, or write `{key}` into the configuration file"))
     })
 }

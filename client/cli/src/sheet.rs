@@ -31,7 +31,7 @@ Examples:
   claviger custodian sheet alice.custodian --out alice-private.svg";
 pub const RETYPE_EXAMPLES: &str = "\
 Restores the file from the lines of a printed page, typed into a text file. You may type small letters, leave out \
-blanks, and type O for 0, and I or L for 1. Mistyped lines are named.
+blanks, and type O for 0, and I or L for 1. The title may be copied with them. Mistyped lines are named.
 
 Examples:
   claviger custodian retype typed.txt --out alice.share";
@@ -174,25 +174,37 @@ fn meant(typed: char) -> char {
     }
 }
 
-/// The bytes of typed lines. The error names the line that is wrong.
+/// The bytes of typed lines. Text that was copied with them, before the first line and after the last, is left out. The error names
+/// the line that is wrong.
 fn read(typed: &str) -> Result<Zeroizing<Vec<u8>>, String> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(typed.len()));
-    let lines = typed.lines().map(str::trim).filter(|line| !line.is_empty());
-    for (number, line) in (1_usize..).zip(lines) {
-        let all: Zeroizing<String> = Zeroizing::new(line.chars().filter(|c| !c.is_whitespace()).map(meant).collect());
-        let (long, short) = (format!("{number:02}"), number.to_string());
-        let Some(letters) = all.strip_prefix(&long).or_else(|| all.strip_prefix(&short)) else {
-            // Do not show the line: it can be a secret.
-            return Err(format!("line {number} of the sheet is missing, or does not begin with its number"));
-        };
-        let good = letters.len().checked_sub(CHECK_CHARS).filter(|_| letters.is_ascii()).and_then(|end| {
-            let (text, told) = letters.split_at(end);
-            let part = Zeroizing::new(LETTERS.decode(text.as_bytes()).ok()?);
-            (part.len() <= LINE_BYTES && check(number, &part) == told).then_some(part)
-        });
-        bytes.extend_from_slice(&good.ok_or(format!("line {number} of the sheet was typed wrong"))?);
+    let lines: Vec<&str> = typed.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let first = lines.iter().position(|line| read_line(1, line).is_ok());
+    // If line 1 is wrong, report that, and not the title.
+    let first = first.or_else(|| lines.iter().position(|line| line.starts_with(|c: char| c.is_ascii_digit())));
+    for (number, line) in (1_usize..).zip(&lines[first.unwrap_or(0)..]) {
+        let part = read_line(number, line)?;
+        bytes.extend_from_slice(&part);
+        if part.len() < LINE_BYTES {
+            break;
+        }
     }
     Ok(bytes)
+}
+
+fn read_line(number: usize, line: &str) -> Result<Zeroizing<Vec<u8>>, String> {
+    let all: Zeroizing<String> = Zeroizing::new(line.chars().filter(|c| !c.is_whitespace()).map(meant).collect());
+    let (long, short) = (format!("{number:02}"), number.to_string());
+    let Some(letters) = all.strip_prefix(&long).or_else(|| all.strip_prefix(&short)) else {
+        // Do not show the line: it can be a secret.
+        return Err(format!("line {number} of the sheet is missing, or does not begin with its number"));
+    };
+    let good = letters.len().checked_sub(CHECK_CHARS).filter(|_| letters.is_ascii()).and_then(|end| {
+        let (text, told) = letters.split_at(end);
+        let part = Zeroizing::new(LETTERS.decode(text.as_bytes()).ok()?);
+        (part.len() <= LINE_BYTES && check(number, &part) == told).then_some(part)
+    });
+    good.ok_or(format!("line {number} of the sheet was typed wrong"))
 }
 
 #[cfg(test)]

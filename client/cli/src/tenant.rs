@@ -97,6 +97,7 @@ pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
     };
     let v1::Tenant { name, rotation_period, destroy_scheduled_duration: wait, keys_max, keys, objects_max, objects } =
         tenant.unwrap_or_default();
+    crate::new_tenant::warn_if_empty(&client, &name).await;
     let has_quota = keys_max > 0;
     let json = json!({
         "name": name, "rotation_period_seconds": period::seconds(rotation_period), "destroy_scheduled_seconds": period::seconds(wait),
@@ -107,7 +108,7 @@ pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
         Some(name),
         rotation_period.map(period::text),
         wait.map(period::text),
-        has_quota.then(|| format!("{keys} of {keys_max} keys")),
+        has_quota.then(|| format!("{keys} of {}", crate::display::counted(keys_max, "key"))),
         (objects_max > 0).then(|| format!("{objects} of {objects_max}")),
     ];
     let row = row.map(|cell| cell.unwrap_or_else(|| "not set".into())).to_vec();

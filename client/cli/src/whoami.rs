@@ -32,7 +32,7 @@ pub async fn run(settings: &Settings) -> Result<Report, Failure> {
     // Every accepted certificate may make this call.
     if let Err(error) = client.seal_status().await {
         let failure = Failure::from(error);
-        failure.tell();
+        failure.tell(settings.output);
         return Ok(Report { exit: failure.exit, ..Report::new(json, text) });
     }
     text += &match client.get_role(client.identity()).await {

@@ -56,7 +56,7 @@ impl fmt::Display for RolledBack {
 impl fmt::Display for Forgotten {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Forgotten::Start { held, known } => write!(f, "it counts {held} starts, but there were {known}"),
+            Forgotten::Start { held, known } => write!(f, "its count of starts is {held}, but there were {known}"),
             Forgotten::Life { start } => {
                 write!(f, "another start had the number {start}, and it holds nothing of that one")
             }

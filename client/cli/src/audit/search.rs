@@ -2,7 +2,7 @@
 
 use super::logs::{Logs, numbered};
 use crate::clock;
-use crate::display::{page_csv, page_json, page_line, time};
+use crate::display::{counted, page_csv, page_json, page_line, time};
 use crate::failure::Failure;
 use crate::key::is_missing;
 use crate::output::{Format, Out, Report, raw, warn};
@@ -82,7 +82,11 @@ pub async fn run(ask: &Search, settings: &Settings, out: &Out) -> Result<Report,
         }
         found += 1;
     }
-    warn(&format!("found {found} of {} records; searched {}", logs.looked_at(), described(&search, &logs.nodes)));
+    warn(&format!(
+        "found {found} of {}; searched {}",
+        counted(logs.looked_at(), "record"),
+        described(&search, &logs.nodes)
+    ));
     if found == 0 && !search.key.is_empty() && is_missing(&client, &search.key).await {
         warn(&format!("there is no key {} now", search.key));
     }

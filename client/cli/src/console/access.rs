@@ -83,11 +83,11 @@ async fn security_keys(client: &Client, roles: &[v1::Role]) -> Result<Markup, Fa
 }
 
 async fn denied(client: &Client) -> Result<Markup, Failure> {
-    let hashes = client.denied_certificates().await?.key_hashes;
+    let (all, _) = role::denied_certificates(client).await?;
     let rows =
-        hashes.iter().map(|hash| key_hash(hash)).map(|hash| row([hash.clone()], format!("claviger role allow {hash}")));
+        all.iter().map(|one| row(role::denied_row(one), format!("claviger role allow {}", key_hash(&one.key_hash))));
     Ok(html! {
-        (table("Hashes of their keys", &["key hash", "to accept it again"], rows, "No certificate is denied."))
+        (table("Hashes of their keys", &["key hash", "since", "denied by", "to accept it again"], rows, "No certificate is denied."))
         (commands(&[("Deny one", "claviger role deny --file CERTIFICATE".into())]))
     })
 }

@@ -86,8 +86,9 @@ fn shares_verified(facts: &Facts) -> Line {
         |share: &&v1::Share| !share.barred && facts.now.since_ms(unix_ms(share.proven_time.as_ref())) <= 365 * DAY_MS;
     let others: Vec<String> =
         facts.shares.iter().filter(|share| !is_good(share)).map(|share| share.holder.clone()).collect();
-    let mut finding =
-        format!("{} of {} have.", facts.shares.len() - others.len(), counted(facts.shares.len(), "custodian"));
+    let proven = facts.shares.len() - others.len();
+    let have = if proven == 1 { "has" } else { "have" };
+    let mut finding = format!("{proven} of {} {have}.", counted(facts.shares.len(), "custodian"));
     if !others.is_empty() {
         finding += &format!(" These have not, or have lost their role: {}.", names(&others));
     }

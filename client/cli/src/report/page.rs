@@ -2,7 +2,7 @@
 
 use super::line::{Line, STANDARDS, Status};
 use super::{Evidence, SCOPE};
-use crate::display::to_the_second;
+use crate::display::{counted, to_the_second};
 use crate::html;
 use maud::{Markup, html};
 
@@ -60,6 +60,6 @@ fn section(line: &Line) -> Markup {
             }
         }
         @if !shown.is_empty() { (html::table(&format!("Details: {}", line.title), line.head, shown)) }
-        @if !more.is_empty() { p { (more.len()) " further rows are left out. " code { "claviger report --output json" } " has all." } }
+        @if !more.is_empty() { p { "This leaves out " (counted(more.len(), "further row")) ". " code { "claviger report --output json" } " has all." } }
     }
 }

@@ -4,6 +4,7 @@ use super::{allowed, flag, grant, identity, kind};
 use crate::display::{ROLE_HEAD, ROLES, role_json, role_row};
 use crate::failure::Failure;
 use crate::key::is_missing;
+use crate::new_tenant;
 use crate::output::{Report, table, warn};
 use crate::settings::Settings;
 use clap::Args;
@@ -116,12 +117,16 @@ pub async fn replace(client: &Client, role: v1::Role, drop_custodian: bool) -> R
     changed(answer.role.as_ref(), answer.revision, &has, &new)
 }
 
-/// Warns about rights to keys that do not exist. That is allowed, since a key can be created later, but the name may be a typo.
+/// Warns about rights to keys and tenants that do not exist. That is allowed, since they can come later, but the name may be a typo.
 async fn name_missing_keys(client: &Client, added: &Rights) {
-    let keys: BTreeSet<&String> = added.iter().filter_map(Right::key).filter(|key| !key.ends_with('*')).collect();
-    for key in keys {
-        if is_missing(client, key).await {
-            warn(&format!("there is no key {key} yet"));
+    let names: BTreeSet<&String> = added.iter().filter_map(Right::key).collect();
+    let mut tenants = BTreeSet::new();
+    for name in names {
+        if !name.ends_with('*') && is_missing(client, name).await {
+            warn(&format!("there is no key {name} yet"));
+        }
+        if tenants.insert(name.split('/').nth(1)) {
+            new_tenant::warn_if_empty(client, name).await;
         }
     }
 }
@@ -168,6 +173,7 @@ async fn write(client: &Client, before: v1::Role, new: Rights, has: &Rights) -> 
         Ok((left, revision)) => changed(left.as_ref(), revision, has, &new),
         Err(Error::Refused { reason, .. }) if reason == "stale" => {
             Err(Failure::new("these rights were changed by another call at the same moment; this call changed nothing")
+                .because("stale")
                 .next("give the command again"))
         }
         Err(why) => Err(why.into()),

@@ -32,6 +32,13 @@ fn a_sheet_holds_the_file_twice() {
         assert!(lines.iter().all(|line| page.contains(line.as_str())), "and the lines to type");
         let typed = lines.iter().map(|line| line.to_lowercase().replace('0', "o").replace('1', "l") + "\n\n");
         assert_eq!(*read(&typed.collect::<String>()).unwrap(), text.as_bytes());
+        let texts = page.lines().filter_map(|line| line.strip_suffix("</text>")?.split_once('>'));
+        let copied: String = texts.map(|(_, line)| format!("{line}\n")).collect();
+        assert!(copied.contains(BACK));
+        assert_eq!(*read(&copied).unwrap(), text.as_bytes());
+        assert!(
+            read(&copied.replacen("\n01  ", "\n01  0", 1)).unwrap_err().contains("line 1 of the sheet was typed wrong")
+        );
         let without_blanks = lines.iter().map(|line| line.replace(' ', "") + "\n").collect::<String>();
         assert_eq!(*read(&without_blanks).unwrap(), text.as_bytes());
     }
@@ -61,6 +68,9 @@ fn a_line_that_was_typed_wrong_is_named() {
     let bytes: Vec<u8> = (0..150).collect();
     let lines: Vec<String> = lines(&bytes).iter().map(|line| line.to_string()).collect();
     assert_eq!(*read(&lines.join("\n")).unwrap(), bytes);
+    let printed =
+        format!("12/26/26, 07:00\n{}\n{}\n1/1", *super::lines(&bytes[..40])[0], *super::lines(&bytes[..40])[1]);
+    assert_eq!(*read(&printed).unwrap(), bytes[..40], "with a browser's header and footer");
     let told = |lines: &[String]| read(&lines.join("\n")).err().unwrap_or_default();
     let with = |at: usize, line: String| {
         let mut lines = lines.clone();

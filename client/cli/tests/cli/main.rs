@@ -1,6 +1,7 @@
 //! Runs the command line as a program, against fake nodes and files.
 
 mod ciphertexts;
+mod errors;
 mod home;
 mod offline;
 mod openpgp;

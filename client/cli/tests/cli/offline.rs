@@ -67,7 +67,7 @@ fn a_released_snapshot_decrypts_without_any_node() {
 fn refuses_too_few_shares_other_files_and_keys_of_a_later_day() {
     let released = Released::unpack();
     for (snapshot, people, ciphertext, why) in [
-        ("after.snapshot", &["ada"][..], "second.clav", "1 shares of the 2 that are needed"),
+        ("after.snapshot", &["ada"][..], "second.clav", "only 1 of the 2 shares that are needed"),
         ("after.snapshot", &["ada", "ada"], "second.clav", "given twice"),
         ("before.snapshot", &["ada", "dan"], "third.clav", "its key is not in this snapshot"),
         ("after.snapshot", &["ada", "dan"], "first.clav", "check the --context pairs"),

@@ -140,6 +140,7 @@ fn files_are_encrypted_anew_in_place_and_a_bad_one_is_named() {
     let one = home.run(&[&node], &["reencrypt", "--key", "k", "1.clav", "-o", "one.clav"]);
     assert_eq!((code(&one), node.count("ReEncrypt")), (0, 1), "{}", err(&one));
     assert!(home.path("one.clav").exists());
+    assert_eq!(out(&home.run(&[&node], &["reencrypt", "--key", "k", "--in-place", "1.clav"])), "1 file re-encrypted\n");
 }
 
 fn mode(path: &Path) -> u32 {
@@ -295,7 +296,7 @@ fn refuses_the_nodes_of_another_cluster_and_says_which_settings_do_not_fit() {
 }
 
 /// UNAVAILABLE with `google.rpc.ErrorInfo { reason }`, encoded by hand.
-fn unavailable(reason: &str) -> Status {
+pub fn unavailable(reason: &str) -> Status {
     let url = b"type.googleapis.com/google.rpc.ErrorInfo";
     let info = [&[0x0a, reason.len() as u8][..], reason.as_bytes()].concat();
     let any = [&[0x0a, url.len() as u8][..], url, &[0x12, info.len() as u8], &info].concat();

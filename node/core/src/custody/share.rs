@@ -49,7 +49,7 @@ impl fmt::Display for ShareError {
             ShareError::Bounds => {
                 write!(f, "a threshold is at least 2, at most the number of shares, and that at most 64")
             }
-            ShareError::TooFew { have, need } => write!(f, "{have} shares of the {need} that are needed"),
+            ShareError::TooFew { have, need } => write!(f, "only {have} of the {need} shares that are needed"),
             ShareError::Foreign(i) => write!(f, "share {i} is of another cluster, region, epoch or sharing"),
             ShareError::Unheld(i) => write!(f, "no custodian holds a share {i}"),
             ShareError::Forged(i) => write!(f, "share {i} is not the one that was dealt"),

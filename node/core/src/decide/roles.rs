@@ -127,7 +127,7 @@ pub fn deny_certificate(
         return Err(InvalidRequest::OwnCertificate.into());
     }
     let mut draft = Draft::by(txn_ctx, &permit);
-    let denied = denials(txn_ctx.view)?;
+    let denied = list_denied(txn_ctx.view)?;
     let theirs = denied.iter().filter(|one| one.by == *permit.caller().identity()).count();
     // Allowing a certificate again may need approvals, so one administrator alone must not be able to fill the table.
     if denied.len() >= DENIED_MAX || theirs >= DENIED_BY_ONE_MAX {
@@ -217,11 +217,7 @@ pub fn list_roles(
     }
 }
 
-pub fn list_denied(view: &dyn View) -> Result<Vec<KeyHash>, InternalError> {
-    Ok(denials(view)?.into_iter().map(|denied| denied.key_hash).collect())
-}
-
-fn denials(view: &dyn View) -> Result<Vec<DeniedRecord>, InternalError> {
+pub fn list_denied(view: &dyn View) -> Result<Vec<DeniedRecord>, InternalError> {
     let read = |(_, record): &(RecordKey, crate::record::Record)| {
         DeniedRecord::from_bytes(&record.value).map_err(|_| InternalError("a denied record cannot be read"))
     };

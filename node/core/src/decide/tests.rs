@@ -11,7 +11,7 @@ use crate::error::{Error, InvalidRequest};
 use crate::key::{Algorithm, KeyRecord, Labels, VERSIONS_MAX};
 use crate::keyring::Keyring;
 use crate::member_list::{Custodians, SignedGenesis};
-use crate::name::{KeyHash, Segment, TxnId};
+use crate::name::{KeyHash, Segment};
 use crate::policy::UseSet;
 use crate::policy::*;
 use crate::record::{RecordKey, Table, Version};
@@ -461,7 +461,7 @@ fn a_denied_certificate_may_do_nothing_until_it_is_allowed() {
     let hash = *caller(USER).key_hash();
     deny(&mut cluster, hash).unwrap();
     deny(&mut cluster, hash).unwrap();
-    assert_eq!(list_denied(&cluster.records), Ok(vec![hash]));
+    assert_eq!(list_denied(&cluster.records).unwrap().iter().map(|one| one.key_hash).collect::<Vec<_>>(), [hash]);
     assert_eq!(cluster.judged::<Encrypt>(USER, name("a")).err(), Some(Denied::Certificate));
     assert_eq!(cluster.judged::<GetSealStatus>(USER, Cluster).err(), Some(Denied::Certificate));
     allow(&mut cluster, hash).unwrap();

@@ -6,10 +6,10 @@ use claviger_core::audit::subject;
 use claviger_core::decide::{self, Decision, Role, RoleCursor};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{Identity, KeyHash};
-use claviger_core::policy::Cluster;
 use claviger_core::policy::action::{
     AllowCertificate, DeleteRole, DenyCertificate, GetRole, ListDeniedCertificates, ListRoles, SetRole,
 };
+use claviger_core::policy::{Cluster, DeniedRecord};
 use claviger_core::record::Version;
 
 /// The roles of an identity, and the version at which they were written.
@@ -127,7 +127,11 @@ impl Service {
         Ok(RolePage { roles: list.roles, next: list.next, sequence: reading.sequence() })
     }
 
-    pub async fn list_denied_certificates(&self, ctx: &RequestContext, (): ()) -> Result<(Vec<KeyHash>, u64), Error> {
+    pub async fn list_denied_certificates(
+        &self,
+        ctx: &RequestContext,
+        (): (),
+    ) -> Result<(Vec<DeniedRecord>, u64), Error> {
         let (_admitted, reading) = self.long_call(ctx, ReadOptions::default()).await?;
         drop(self.permit::<ListDeniedCertificates>(ctx.caller()?, Cluster, &reading)?);
         ctx.rests_on(&reading);

@@ -46,3 +46,37 @@ fn refuses_a_data_folder_that_is_not_its_own() {
     banner(&folder, &mut valid).unwrap();
     valid.kill().unwrap();
 }
+
+#[test]
+fn messages_name_the_missing_right_the_mistyped_tenant_and_who_denied() {
+    let folder = Folder::new("messages").unwrap();
+    let mut process = start(&folder, &folder.join("data")).unwrap();
+    let Banner { administrator, program, .. } = banner(&folder, &mut process).unwrap();
+    let must = |line: &str| administrator.must(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    let app = "spiffe://example.org/claviger/service/app";
+
+    let denied = program.run(&["role", "grant", app, "auditor"]).unwrap().stderr;
+    assert!(denied.contains("may not call SetRole: that needs the role `administrator`\n"), "{denied}");
+    let missing = administrator.run(&["key", "get", "absent", "--output", "json"]).unwrap().stderr;
+    assert!(missing.contains(r#""reason":"not_found""#), "{missing}");
+
+    assert!(must("key create tenants/acme/keys/f").stderr.contains("a new tenant, acme"));
+    for name in ["c", "e", "a", "d", "b"] {
+        assert_eq!(must(&format!("key create tenants/acme/keys/{name}")).stderr, "");
+    }
+    let listed = must("key list --tenant acme --output json").json().unwrap();
+    let names: Vec<&str> = listed["keys"].as_array().unwrap().iter().map(|key| key["name"].as_str().unwrap()).collect();
+    assert!(names.len() == 6 && names.is_sorted(), "{names:?}");
+    let grant = format!("role grant {app} tenants/TENANT/keys/*=encrypt");
+    for line in ["tenant set TENANT --keys 9", &grant, "key create tenants/TENANT/keys/k"] {
+        assert_eq!(must(&line.replace("TENANT", "acme")).stderr, "");
+        assert!(must(&line.replace("TENANT", "amce")).stderr.contains("did you mean acme?"), "{line}");
+    }
+
+    must(&format!("role deny {}", "ab".repeat(32)));
+    let (me, denied) =
+        (must("whoami --output json").json().unwrap(), must("role denied --output json").json().unwrap());
+    assert_eq!(denied["certificates"][0]["denied_by"].as_str().unwrap(), me["role"]["identity"]);
+    assert_eq!(denied["certificates"][0]["key_hash"], denied["key_hashes"][0]);
+    process.kill().unwrap();
+}

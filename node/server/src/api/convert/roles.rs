@@ -1,13 +1,13 @@
 //! Roles and denied certificates.
 
-use super::{Parsed, array, named, rows, stamp, wanted};
+use super::{Parsed, array, named, rows, stamp, timestamp, wanted};
 use crate::service::{DeleteRoleRequest, RequestStamp, RoleAt, RolePage, SetRoleRequest};
 use claviger_core::audit::subject;
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{Role, RoleCursor};
 use claviger_core::error::InvalidRequest;
 use claviger_core::name::{Identity, KeyHash, KeyName};
-use claviger_core::policy::{GRANTS_MAX, KeyGrant, RoleKind, RoleSet, Use, UseSet};
+use claviger_core::policy::{DeniedRecord, GRANTS_MAX, KeyGrant, RoleKind, RoleSet, Use, UseSet};
 use claviger_proto::v1;
 
 pub(in crate::api) fn set_role(mut req: v1::SetRoleRequest) -> Parsed<SetRoleRequest> {
@@ -160,10 +160,15 @@ pub(in crate::api) fn list_denied_certificates(_: v1::ListDeniedCertificatesRequ
 }
 
 pub(in crate::api) fn list_denied_certificates_done(
-    (denied, revision): (Vec<KeyHash>, u64),
+    (denied, revision): (Vec<DeniedRecord>, u64),
 ) -> v1::ListDeniedCertificatesResponse {
-    let key_hashes = denied.iter().map(|h| h.0.to_vec().into()).collect();
-    v1::ListDeniedCertificatesResponse { key_hashes, revision }
+    let key_hashes = denied.iter().map(|one| one.key_hash.0.to_vec().into()).collect();
+    let certificate = |one: &DeniedRecord| v1::DeniedCertificate {
+        key_hash: one.key_hash.0.to_vec().into(),
+        denied_by: one.by.to_string(),
+        deny_time: Some(timestamp(one.since)),
+    };
+    v1::ListDeniedCertificatesResponse { key_hashes, revision, certificates: denied.iter().map(certificate).collect() }
 }
 
 #[cfg(test)]

@@ -1,0 +1,115 @@
+//! Reads `--algorithm`, and proposes our names for those of other products.
+
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::error::{ContextKind, ContextValue};
+use claviger_core::algorithm::Algorithm;
+use std::ffi::OsStr;
+use std::sync::LazyLock;
+
+static NAMES: LazyLock<Vec<String>> =
+    LazyLock::new(|| Algorithm::ALL.iter().map(|known| known.word().to_lowercase()).collect());
+
+/// Parts of the names of Vault, AWS, OpenSSL and JOSE, and the same in our words.
+const SYNONYMS: [(&str, &str); 13] = [
+    ("ecdsa", "ec sign"),
+    ("eddsa", "ec sign ed"),
+    ("ecc", "ec"),
+    ("es", "ec sign"),
+    ("rs", "rsa sign pkcs"),
+    ("ps", "rsa sign pss"),
+    ("hs", "hmac"),
+    ("rsassa", "rsa sign"),
+    ("rsaes", "rsa decrypt"),
+    ("prime", "p"),
+    ("mldsa", "ml dsa"),
+    ("mlkem", "ml kem"),
+    ("symmetric", "aes gcm"),
+];
+
+/// Replaces clap's proposal, which goes by letters: for `ecdsa-p256` it is `ecdh_p256`, a key that cannot sign.
+#[derive(Clone)]
+struct AlgorithmParser;
+
+pub fn algorithms() -> impl TypedValueParser<Value = Algorithm> {
+    AlgorithmParser.try_map(|name| match name.to_uppercase().as_str() {
+        "ED25519" => Ok(Algorithm::EcSignEd25519),
+        name => Algorithm::from_word(name).ok_or("unknown"),
+    })
+}
+
+fn values() -> impl Iterator<Item = PossibleValue> {
+    NAMES.iter().map(|name| PossibleValue::new(name.as_str()).aliases((name == "ec_sign_ed25519").then_some("ed25519")))
+}
+
+impl TypedValueParser for AlgorithmParser {
+    type Value = String;
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        arg: Option<&clap::Arg>,
+        typed: &OsStr,
+    ) -> Result<String, clap::Error> {
+        PossibleValuesParser::new(values()).parse_ref(command, arg, typed).map_err(|mut error| {
+            error.remove(ContextKind::SuggestedValue);
+            let similar = similar(&typed.to_string_lossy());
+            if !similar.is_empty() {
+                error.remove(ContextKind::ValidValue);
+                error.insert(ContextKind::SuggestedValue, ContextValue::Strings(similar));
+            }
+            error
+        })
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(values()))
+    }
+}
+
+/// The names that share most words and numbers with `typed`. A number alone is no likeness.
+fn similar(typed: &str) -> Vec<String> {
+    let typed = typed.to_lowercase();
+    let ours = |part| SYNONYMS.iter().find(|(theirs, _)| *theirs == part).map_or(part, |(_, ours)| *ours).split(' ');
+    let wanted: Vec<&str> = parts(&typed).flat_map(ours).collect();
+    let score = |name: &str| {
+        let shared: Vec<&str> = wanted.iter().copied().filter(|part| parts(name).any(|own| own == *part)).collect();
+        if shared.iter().any(|part| part.starts_with(char::is_alphabetic)) { shared.len() } else { 0 }
+    };
+    let best = NAMES.iter().map(|name| score(name)).max().filter(|best| *best > 0);
+    NAMES.iter().filter(|name| Some(score(name)) == best).cloned().collect()
+}
+
+/// The runs of letters and of digits.
+fn parts(name: &str) -> impl Iterator<Item = &str> {
+    let runs = name.as_bytes().chunk_by(|a, b| {
+        (a.is_ascii_digit() && b.is_ascii_digit()) || (a.is_ascii_alphabetic() && b.is_ascii_alphabetic())
+    });
+    runs.filter(|run| run[0].is_ascii_alphanumeric()).filter_map(|run| std::str::from_utf8(run).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::Cli;
+    use clap::Parser;
+
+    #[test]
+    fn proposes_an_algorithm_that_does_the_same() {
+        for (typed, wanted) in [
+            ("ES384", "ec_sign_p384_sha384"),
+            ("EdDSA", "ec_sign_ed25519"),
+            ("ecdh-p256", "ecdh_p256"),
+            ("aes256-gcm96", "aes_256_gcm"),
+            ("HS512", "hmac_sha512"),
+            ("ml-dsa-65", "pq_sign_ml_dsa_65"),
+            ("p256", "ec_sign_p256_sha256 ecdh_p256"),
+            ("rsa-2048", "rsa_sign_pss_2048_sha256 rsa_sign_pkcs1_2048_sha256 rsa_decrypt_oaep_2048_sha256"),
+            ("secp256k1", ""),
+        ] {
+            assert_eq!(similar(typed).join(" "), wanted, "{typed}");
+        }
+        let refused = Cli::try_parse_from("claviger key create k --algorithm ecdsa-p256".split(' '));
+        let told = refused.err().unwrap().to_string();
+        assert!(told.contains("'ec_sign_p256_sha256'") && !told.contains("ecdh"), "{told}");
+    }
+}
