@@ -178,6 +178,29 @@ fn keys_that_were_stored_in_format_2_open_also_without_claviger() {
 }
 
 #[test]
+fn what_was_stored_at_feature_level_7_opens() {
+    let folder = Folder::new("format-3").unwrap();
+    shell(&folder, r#"tar -xzf "$TOP/tests/compat/format-3/level-7.tar.gz""#);
+    let _node = development_node(&folder);
+    shell(
+        &folder,
+        r#"
+        admin operator snapshot save --out now.snapshot
+        for key in plain portable; do
+            app decrypt -k $key -c year=2026 $key.clav | cmp - long.txt
+            /usr/bin/python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --context year=2026 --decrypt $key.clav | cmp - long.txt
+        done
+        app key public tokens --format jwks | cmp - tokens.jwks
+        admin tenant get acme --output json | jq --exit-status --slurpfile kept tenant.json 'contains($kept[0] | del(.revision))'
+        admin object list --destroyed --tenant acme | grep '"destroyed"'
+        admin object restore destroyed --tenant acme
+        app object export destroyed --tenant acme --out restored.bin
+        cmp destroyed.bin restored.bin
+    "#,
+    );
+}
+
+#[test]
 fn rsa_delays_neither_raft_nor_other_calls() {
     alone(async {
         let cluster = Cluster::start_open_with(3, "rsa", &[("CLAVIGERD_LIMITS_THREADS", "1")]).await.unwrap();
