@@ -161,7 +161,8 @@ mutants: sim-build ## Is every planted bug found, by which seed and promise? (NA
 	$(SIM) --mutants $(NAMES)
 
 .PHONY: sim-some
-sim-some: sim-build ## The canary, which must be red, and two planted bugs that change with the commit
+sim-some: sim-build ## What CI runs of the simulator: 12 kept seeds, the canary, which must be red, and two planted bugs that change with the commit
+	$(SIM) --minutes 0 --seeds <(grep -v '^#' sim/seeds.txt | head -n 12) --twice 1
 	@if $(SIM) --seed 1 --until 30 --canary > $(SIM_TARGET)/canary.txt; then echo "the canary was not told"; exit 1; fi
 	@grep -q '^replay: make sim SEED=1' $(SIM_TARGET)/canary.txt && echo "the canary was told"
 	$(SIM) --mutants --some 2 --from $(COMMIT)
@@ -230,7 +231,7 @@ deny: setup ## Licences, bans and sources of the dependency tree
 ci: setup ## Everything that must be green: lints, docs, licences, deploy files, tests, protocols, package (as root), demo, simulator, planted bugs
 	nice -n 19 $(CARGO) test --no-run $(SIM_BUILD) --profile sim > /dev/null 2>&1 & trap 'jobs -pr | xargs -r kill' EXIT; \
 	for step in lint doc deny deploy-check test-workspace test-protocols $$([ "$$(id -u)" -ne 0 ] || echo package-check) demo \
-		test-sim sim sim-some; do \
+		test-sim sim-some; do \
 		$(MAKE) --no-print-directory $$step || exit; \
 		echo "ci: $$step is green, after $$SECONDS s in all"; \
 	done
