@@ -15,8 +15,10 @@ use url::Url;
 
 /// Longest silence of a server before it answers, or while it sends an object.
 const SILENCE: Duration = Duration::from_secs(60);
-/// The slowest link on which an upload succeeds.
-const BYTES_PER_SECOND_MIN: u64 = 10_000;
+/// An upload gets a second more for so many bytes.
+const UPLOAD_BYTES_PER_SECOND: u64 = 2_000;
+/// Longest time for one request: enough for two parts at once at 10 kB a second.
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(1_800);
 /// How often a request is repeated before the backup fails. The next backup tries again.
 const RETRIES: usize = 5;
 
@@ -96,7 +98,7 @@ impl Bucket {
     /// A client that sends up to `upload_bytes` at once; to S3 with a checksum if `checksum`. Does not connect yet.
     pub fn client(&self, upload_bytes: u64, checksum: bool) -> Result<Arc<dyn BucketClient>, Failure> {
         // The read timeout runs from the start of a request, so it must cover the upload. TCP notices a dead link sooner.
-        let wait = SILENCE + Duration::from_secs(upload_bytes / BYTES_PER_SECOND_MIN);
+        let wait = REQUEST_TIME_MAX.min(SILENCE + Duration::from_secs(upload_bytes / UPLOAD_BYTES_PER_SECOND));
         let options = ClientOptions::new().with_timeout_disabled().with_read_timeout(wait);
         let retry = RetryConfig { max_retries: RETRIES, ..RetryConfig::default() };
         macro_rules! build {

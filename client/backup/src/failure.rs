@@ -126,5 +126,9 @@ const HINTS: &[(&[&str], &str)] = &[
         "let the program list, write and read there, and delete if old backups are to go",
     ),
     (&["404 Not Found", "No such file"], "check --to; `claviger-backup list` shows what is there"),
-    (&["timed out"], "the destination is too slow or does not answer: check it and the way there, then try again"),
+    (
+        &["timed out"],
+        "the destination is too slow or does not answer: check it and the way there; for a very slow \
+         link set AWS_READ_TIMEOUT=2h (AZURE_READ_TIMEOUT, GOOGLE_READ_TIMEOUT)",
+    ),
 ];
