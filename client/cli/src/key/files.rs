@@ -8,7 +8,7 @@ use crate::display;
 use crate::failure::Failure;
 use crate::files;
 use crate::text::{self, WipedBytes};
-use claviger_core::algorithm::{Algorithm, Family};
+use claviger_core::algorithm::{Algorithm, Family, Purpose};
 use claviger_core::crypto::key_encoding;
 use claviger_core::crypto::key_wrap::WrapRecipient;
 use claviger_core::secret::SecretBytes;
@@ -88,8 +88,10 @@ fn parse_private_key(content: &[u8], algorithm: Algorithm, may_be_bare: bool) ->
 /// For a private key that `algorithm` refuses because of `why`.
 fn explain_misfit(key: &SecretBytes, algorithm: Algorithm, why: &str) -> Failure {
     let name = |algorithm: &Algorithm| display::algorithm(*algorithm as i32);
-    let fitting: Vec<_> =
-        Algorithm::ALL.iter().filter(|other| key_encoding::decode(**other, key).is_ok()).map(name).collect();
+    // HMAC would take the bytes of any short file.
+    let fits =
+        |other: &&Algorithm| other.check(Purpose::PublicKey).is_ok() && key_encoding::decode(**other, key).is_ok();
+    let fitting: Vec<_> = Algorithm::ALL.iter().filter(fits).map(name).collect();
     let what = der::describe(key.expose());
     if fitting.is_empty() {
         let reason = der::unsupported(key.expose()).unwrap_or(why);

@@ -52,9 +52,9 @@ pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Res
         Some(value) => format!("is text for {} bytes", value.len()),
         None => "is text in an unknown form".into(),
     };
-    let der = if matches!(algorithm.family(), Family::Ecdsa(_)) { "is in DER, or as r and s " } else { "" };
+    let der = if matches!(algorithm.family(), Family::Ecdsa(_)) { " as r and s, or is in DER" } else { "" };
     let (name, length) = (display::algorithm(algorithm as i32), signature_bytes(algorithm));
-    Err(files::at(path, format!("{found}, but a signature of {name} {der}has {length} bytes")).next(
+    Err(files::at(path, format!("{found}, but a signature of {name} has {length} bytes{der}")).next(
         "check --key, and give the whole signature in one of these forms: bytes, hexadecimal, Base64, or the JSON of `claviger sign`",
     ))
 }

@@ -62,6 +62,8 @@ fn says_what_another_file_is() {
         let told = parse(text.as_bytes(), false).unwrap_err();
         assert!(told.contains(what) && !told.contains(SEED), "{told}");
     }
+    let misfit = parse_private_key(&pkcs8(), Algorithm::EcdhX25519, false).err().unwrap();
+    assert_eq!(misfit.next.as_deref(), Some("give --algorithm ec_sign_ed25519"));
     for private in [pem(PRIVATE).into_bytes(), pkcs8()] {
         assert!(parse_public_key(&private).unwrap_err().message.contains("holds a private key"));
     }
