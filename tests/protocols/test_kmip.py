@@ -174,7 +174,8 @@ def test_the_user_name_chooses_only_among_the_callers_tenants(node: Node, tenant
         credential_type=enums.CredentialType.USERNAME_AND_PASSWORD, credential_value=dict(username=name),
     ))
     node.allow_objects("other=export")
-    assert ask(get, authentication=user(tenant)).reasons == ask(on("1", Op.GET)).reasons == ["ITEM_NOT_FOUND"]
+    assert ask(get, authentication=user(tenant)).reasons == ["PERMISSION_DENIED"]
+    assert ask(get, authentication=user("no-tenant")).reasons == ask(on("1", Op.GET)).reasons == ["ITEM_NOT_FOUND"]
     node.allow_objects("other=export", f"{tenant}=export")
     assert "user name" in ask(get).result_message
     assert ask(get, authentication=user("other")).reasons == ["ITEM_NOT_FOUND"]
