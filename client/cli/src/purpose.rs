@@ -16,6 +16,7 @@ pub fn of(verb: &Verb) -> Option<Operation> {
         Verb::Object(object::Verb::Export(_)) => Operation::ExportObject,
         Verb::Object(object::Verb::Revoke(_)) => Operation::RevokeObject,
         Verb::Object(object::Verb::Destroy(_)) => Operation::DestroyObject,
+        Verb::Object(object::Verb::Restore(_)) => Operation::RestoreObject,
         Verb::Approval(approval::Verb::Sign(_)) => Operation::ApproveRequest,
         Verb::SecurityKey(security_key::Verb::Remove { .. }) => Operation::RemoveSecurityKey,
         Verb::SecurityKey(security_key::Verb::Require { .. }) => Operation::SetSecurityKeyPolicy,
