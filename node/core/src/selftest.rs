@@ -1,5 +1,8 @@
-//! Known-answer tests: before a node is unsealed, each algorithm must reproduce an example of its standard. A processor, a
-//! library or a build that computes wrongly must not touch a key, because its output could never be read again.
+//! Known-answer tests: before a node is unsealed, each algorithm must reproduce an example of its standard, or of another
+//! implementation. A processor, a library or a build that computes wrongly must not touch a key, because its output could never be
+//! read again.
+
+mod user_algorithms;
 
 use crate::codec::Canonical;
 use crate::crypto::{AWS_LC, Algorithms, sha256};
@@ -13,7 +16,7 @@ use crate::mutants::unplanted;
 use crate::name::{Digest, Lineage};
 use crate::secret::Secret32;
 
-/// Tests every algorithm that a node uses. Takes about a millisecond.
+/// Tests every algorithm that a node uses. Takes some tens of milliseconds the first time, then about one.
 ///
 /// # Errors
 /// Which algorithm gives a wrong answer. This machine must then hold no keys.
@@ -22,7 +25,8 @@ pub fn self_test() -> Result<(), InternalError> {
         table(&AWS_LC)?;
         x_wing()?;
         shamir()?;
-        state_hash()
+        state_hash()?;
+        user_algorithms::test_once()
     })
 }
 

@@ -1,0 +1,190 @@
+//! Known-answer tests of the algorithms of users' keys and managed objects, through the functions that serve callers. The head of
+//! `known_answers.txt` says where the answers come from.
+
+use crate::algorithm::{Algorithm, Family, Hash, RsaScheme};
+use crate::crypto::key_wrap::{self, WrapRecipient};
+use crate::crypto::private::{PrivateKey, SignInput};
+use crate::crypto::raw::{self, CipherInput, CipherMode, MacInput};
+use crate::crypto::sha256;
+use crate::drbg::Fresh;
+use crate::error::InternalError;
+use crate::name::ObjectId;
+use crate::object::{AES, ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord, ObjectSpec, ObjectState};
+use crate::secret::SecretBytes;
+use crate::time::UnixMs;
+use data_encoding::HEXLOWER;
+use std::sync::LazyLock;
+
+const ANSWERS: &str = include_str!("known_answers.txt");
+/// Of the wrapping key. OAEP is randomized, so only the bytes after these can be compared.
+const MODULUS_BYTES: usize = 512;
+
+/// Runs once in a process: the simulator and the tests open thousands of nodes.
+pub(super) fn test_once() -> Result<(), InternalError> {
+    static OUTCOME: LazyLock<Result<(), String>> =
+        LazyLock::new(|| cases().into_iter().try_for_each(|case| case.test(ANSWERS)));
+    OUTCOME.as_ref().copied().map_err(|why| InternalError(why))
+}
+
+#[derive(Clone, Copy)]
+enum Case {
+    Key(Algorithm),
+    /// With the length of the key, in bits.
+    RawAes(u32, CipherMode),
+}
+
+/// The first algorithm of each family, so a new family fails the test until it has an answer. RSA keys of all lengths share their
+/// code. The parent module tests AES-256-GCM.
+fn cases() -> Vec<Case> {
+    let family = |algorithm: &Algorithm| match algorithm.family() {
+        Family::Rsa(scheme, _, hash) => Family::Rsa(scheme, 0, hash),
+        other => other,
+    };
+    let is_first = |one: &Algorithm| Algorithm::ALL.iter().find(|other| family(other) == family(one)) == Some(one);
+    let keys = Algorithm::ALL.iter().copied().filter(|one| one.family() != Family::Aes && is_first(one));
+    let modes = |bits| [CipherMode::Gcm, CipherMode::CbcPkcs7, CipherMode::Cbc].map(|mode| Case::RawAes(bits, mode));
+    keys.map(Case::Key).chain([128, 192, 256].into_iter().flat_map(modes)).collect()
+}
+
+impl Case {
+    fn name(self) -> String {
+        match self {
+            Case::Key(algorithm) => algorithm.word().to_owned(),
+            Case::RawAes(bits, CipherMode::Gcm) => format!("RAW_AES_{bits}_GCM"),
+            Case::RawAes(bits, CipherMode::CbcPkcs7) => format!("RAW_AES_{bits}_CBC_PKCS7"),
+            Case::RawAes(bits, CipherMode::Cbc) => format!("RAW_AES_{bits}_CBC"),
+        }
+    }
+
+    fn test(self, answers: &str) -> Result<(), String> {
+        let name = self.name();
+        let answer = Answer::find(answers, &name).ok_or_else(|| format!("{name} has no known answer"))?;
+        let good = match self {
+            Case::Key(algorithm) => answer.test_key(algorithm),
+            Case::RawAes(bits, mode) => answer.test_raw_aes(bits, mode),
+        };
+        if good == Some(true) { Ok(()) } else { Err(format!("{name} does not give its known answer")) }
+    }
+}
+
+/// One line of `known_answers.txt`. Its tests return None if an operation fails.
+struct Answer {
+    secret: SecretBytes,
+    parameter: Vec<u8>,
+    input: Vec<u8>,
+    output: Vec<u8>,
+}
+
+impl Answer {
+    fn find(answers: &str, name: &str) -> Option<Answer> {
+        let line = answers.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+        let mut fields = line.split(' ');
+        let mut next = || HEXLOWER.decode(fields.next()?.as_bytes()).ok();
+        Some(Answer { secret: SecretBytes::take(next()?), parameter: next()?, input: next()?, output: next()? })
+    }
+
+    fn test_key(&self, algorithm: Algorithm) -> Option<bool> {
+        let key = PrivateKey::parse(algorithm, &self.secret)?;
+        let good = match algorithm.family() {
+            Family::Aes => return None,
+            Family::Hmac(hash) => self.test_signature(&key)? == self.output && self.test_raw_mac(hash)?,
+            Family::Ed25519 | Family::Rsa(RsaScheme::Pkcs1, ..) => self.test_signature(&key)? == self.output,
+            // These signatures are randomized.
+            Family::Ecdsa(_) | Family::MlDsa(_) | Family::Rsa(RsaScheme::Pss, ..) => {
+                self.test_signature(&key).is_some()
+            }
+            Family::Rsa(RsaScheme::Oaep, ..) => self.test_oaep(&key)?,
+            Family::Rsa(RsaScheme::KeyWrap, ..) => self.test_key_wrap(&key)?,
+            Family::MlKem768 | Family::MlKem1024 | Family::XWing | Family::X25519 | Family::Ecdh(_) => {
+                key.decapsulate(&self.input).ok()?.expose() == self.output
+            }
+        };
+        Some(good && sha256(&[key.public_key()]).0[..] == self.parameter)
+    }
+
+    /// Returns a new signature, if both it and the known one verify, and the known one does not fit another message.
+    fn test_signature(&self, key: &PrivateKey) -> Option<Vec<u8>> {
+        let message = SignInput::Data(self.input.clone());
+        let made = key.sign(&message).ok()?;
+        key.verify(&message, &self.output).ok()?;
+        key.verify(&message, &made).ok()?;
+        key.verify(&SignInput::Data(Vec::new()), &self.output).is_err().then_some(made)
+    }
+
+    fn test_oaep(&self, key: &PrivateKey) -> Option<bool> {
+        let opens = |ciphertext: &[u8]| key.decrypt(ciphertext).is_ok_and(|opened| opened.expose() == self.output);
+        let made = key.encrypt(&SecretBytes::take(self.output.clone())).ok()?;
+        Some(opens(&self.input) && opens(&made))
+    }
+
+    fn test_key_wrap(&self, key: &PrivateKey) -> Option<bool> {
+        let (one_time, inner) = self.output.split_first_chunk()?;
+        let opened = key_wrap::unwrap(key, &self.input)?;
+        let made = WrapRecipient::parse(key.public_key()).ok()?.wrap(&opened, Fresh::drawn(*one_time)).ok()?;
+        Some(opened.expose() == inner && made.get(MODULUS_BYTES..)? == self.input.get(MODULUS_BYTES..)?)
+    }
+
+    fn test_raw_mac(&self, hash: Hash) -> Option<bool> {
+        let input = MacInput { hash: Some(hash), data: self.input.clone(), expected: None };
+        Some(raw::mac(&aes_object(256)?, &self.secret, &input).ok()? == self.output)
+    }
+
+    fn test_raw_aes(&self, bits: u32, mode: CipherMode) -> Option<bool> {
+        let input = |data: &[u8]| CipherInput {
+            mode,
+            iv: self.parameter.clone(),
+            associated_data: if mode == CipherMode::Gcm { self.parameter.clone() } else { Vec::new() },
+            data: SecretBytes::take(data.to_vec()),
+        };
+        let object = aes_object(bits)?;
+        let made = raw::encrypt(&object, &self.secret, &input(&self.input), Fresh::drawn([0; 16])).ok()?;
+        let opened = raw::decrypt(&object, &self.secret, &input(&self.output)).ok()?;
+        Some(made.ciphertext == self.output && opened.expose() == self.input)
+    }
+}
+
+/// An active key that allows every use.
+fn aes_object(bits: u32) -> Option<ObjectRecord> {
+    Some(ObjectRecord {
+        path: ObjectPath { tenant: "default".parse().ok()?, id: ObjectId([0; 16]) },
+        spec: ObjectSpec::raw(ObjectKind::SymmetricKey, AES, bits, 0),
+        metadata: ObjectMetadata::default(),
+        created: UnixMs(0),
+        updated: UnixMs(0),
+        history: vec![(ObjectState::Active, UnixMs(0))],
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_family_has_a_known_answer_and_every_answer_is_tested() {
+        let mut tested: Vec<String> = cases().into_iter().map(Case::name).collect();
+        let lines = ANSWERS.lines().filter(|line| !line.starts_with('#'));
+        let mut known: Vec<&str> = lines.map(|line| line.split(' ').next().unwrap()).collect();
+        tested.sort();
+        known.sort();
+        assert_eq!(tested, known, "add the answer to docs/vectors/known_answers.py");
+        assert_eq!(Case::Key(Algorithm::MlKem768).test(""), Err("ML_KEM_768 has no known answer".to_owned()));
+    }
+
+    #[test]
+    fn one_wrong_digit_in_any_field_fails_the_test_and_names_the_algorithm() {
+        for case in cases() {
+            let name = case.name();
+            let line = ANSWERS.lines().find(|line| line.starts_with(&format!("{name} "))).unwrap();
+            assert_eq!(case.test(line), Ok(()));
+            for field in 1..=4 {
+                let mut fields: Vec<String> = line.split(' ').map(String::from).collect();
+                // In the first half: the second half of an ML-KEM seed only serves to reject ciphertexts.
+                let at = fields[field].len() / 3;
+                let other = if fields[field].as_bytes()[at] == b'0' { "1" } else { "0" };
+                fields[field].replace_range(at..=at, other);
+                let wrong = Err(format!("{name} does not give its known answer"));
+                assert_eq!(case.test(&fields.join(" ")), wrong, "field {field}");
+            }
+        }
+    }
+}
