@@ -13,11 +13,12 @@ import hmac
 import json
 import struct
 
+from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 # --- codec -----------------------------------------------------------------------------------------------------------
 
@@ -400,7 +401,7 @@ class Keyring:
         return u16(1) + u32(1) + u64(replaces) + su_seal(self.term, "claviger/v1/record", bound, padded, salt)
 
 
-KEY, MATERIAL, GRANT, REQUEST, PAGE = 128, 129, 131, 132, 133
+KEY, MATERIAL, GRANT, REQUEST, PAGE, RESTORABLE = 128, 129, 131, 132, 133, 136
 
 
 def places(ring):
@@ -433,29 +434,87 @@ def buckets_sealed(keys, ring, lineage, seed):
     return out
 
 
-def material_sealed(keys, tenant, key_id, version, material_id, key, salt):
-    bound = ctx(tenant, key_id, u32(version), material_id, u8(1), u32(0xC), u8(0), u8(1))
-    bucket = int.from_bytes(material_id[:2], "big") >> 4
-    return u16(1) + su_seal(keys[bucket], "claviger/v1/material", bound, key, salt)
+def bucket_of(id):
+    return int.from_bytes(id[:2], "big") >> 4
+
+
+def material_vector(keys, tenant, key_id, material_id, algorithm, usage, exportable, origin, secret):
+    bound = ctx(tenant, key_id, u32(3), material_id, u8(algorithm), u32(usage), u8(exportable), u8(origin))
+    sealed = u16(1) + su_seal(keys[bucket_of(material_id)], "claviger/v1/material", bound, secret, fill(0xDD))
+    id = key_id + u32(3) + material_id
+    return {
+        "tenant": tenant, "key": key_id, "version": 3, "material": material_id, "algorithm": algorithm, "usage": usage,
+        "exportable": exportable, "origin": origin, "secret": secret, "salt": fill(0xDD), "sealed": sealed,
+        "version_id": id + sha256(b"claviger/v1/version-check\0", id, u8(algorithm), secret)[:8],
+    }  # fmt: skip
+
+
+def rsa_key(bits):
+    """PKCS #8. Each prime lies at a known distance above a drawn number, which saves the search."""
+    start = lambda top: int.from_bytes(u8(top) + Chance(fill(top)).fresh(bits // 16 - 1), "big")
+    p, q = (start(top) + distance for top, distance in zip((0xC5, 0xE9), {2048: (656, 937), 4096: (632, 3662)}[bits]))
+    d = pow(65537, -1, (p - 1) * (q - 1))
+    numbers = rsa.RSAPrivateNumbers(p, q, d, d % (p - 1), d % (q - 1), pow(q, -1, p), rsa.RSAPublicNumbers(65537, p * q))
+    return numbers.private_key().private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
+
+
+def materials():
+    """Algorithm, usage, export, origin and secret: each algorithm, but of RSA one for each scheme."""
+    usages = {
+        384: [(2, 32), (3, 48), (4, 64)],
+        3: [(5, 32), (6, 32), (7, 48), (8, 32), (9, 32), (10, 32)],
+        2048: [(23, 64), (24, 64), (25, 32), (26, 32), (27, 32), (28, 48)],
+    }
+    seeds = [(number, usage, 0, 1, bytes(range(number, number + n))) for usage, kinds in usages.items() for number, n in kinds]
+    portable = [(1, 12, 1, 1, fill(0x88)), (1, 12, 0, 2, fill(0x88)), (2, 384, 1, 2, bytes(range(128)))]
+    short = rsa_key(2048)
+    return sorted(seeds + portable + [(11, 3, 0, 1, short), (15, 3, 0, 1, short), (19, 12, 0, 1, short), (29, 32, 0, 1, rsa_key(4096))])
+
+
+def managed_object(ring, keys):
+    """An active AES key with one name and one attribute."""
+    id, name, secret = bytes(range(0xA0, 0xB0)), b"master key", fill(0x89)
+    spec = u8(2) + u32(3) + u32(256) + u32(12) + u8(0) + lp(b"")
+    attribute = lp(b"x-owner") + lp(bytes.fromhex("42000b0700000007") + b"finance\0")
+    record = u16(1) + lp(b"acme") + id + spec + u8(1) + lp(name) + listed(attribute) + u64(5) + u64(6) + listed(u8(2) + u64(6))
+    bound = ctx(sha256(b"tenants/acme/objects/" + id.hex().encode(), spec))
+    at = lambda tenant, *fields: u8(MATERIAL) + tenant + ring.tag(u8(MATERIAL), lp(b"acme"), *fields)
+    return {
+        "record": record, "restorable": u16(1) + u64(7) + record, "secret": secret, "salt": fill(0xDE),
+        "sealed": su_seal(keys[bucket_of(id)], "claviger/v1/material", bound, secret, fill(0xDE)),
+        "places": {
+            "tenant": at(bytes(16), u8(1)), "last_use": at(bytes(16), u8(2), lp(b"invoice")),
+            "object": at(ring.tenant_tag(b"acme"), u8(3), id), "destroyed": at(fill(0xFF, 16), u8(3), id),
+            "material": at(bytes(16), u8(4), id), "name": at(bytes(16), u8(5), lp(name)),
+            "restorable": u8(RESTORABLE) + ring.tenant_tag(b"acme") + ring.tag(u8(RESTORABLE), lp(b"acme"), id),
+        },
+    }  # fmt: skip
+
+
+def canonical(pairs):
+    pairs = sorted((name.encode(), value.encode()) for name, value in pairs)
+    return listed(*(lp(name) + lp(value) for name, value in pairs))
 
 
 def envelope(suite, material, tenant, key_id, version, material_id, pairs, salt, nonce):
-    prefix = b"CLAV" + u8(1) + u8(suite) + u16(0) + key_id + u32(version) + material_id + salt
-    okm = kdf(material, "claviger/v1/message", ctx(prefix, tenant), 64)
+    """Format 2 if `tenant` is empty."""
+    prefix = b"CLAV" + u8(1 if tenant else 2) + u8(suite) + u16(0) + key_id + u32(version) + material_id + salt
+    fields = [prefix, tenant] if tenant else [prefix]
+    if suite == 2 and nonce[7] == 1:
+        okm = kdf(material, "claviger/v1/bound-message", ctx(*fields, sha256(canonical(pairs))), 64)
+    else:
+        okm = kdf(material, "claviger/v1/message", ctx(*fields), 64)
     head = prefix + nonce + okm[32:]
-    pairs = sorted((name.encode(), value.encode()) for name, value in pairs)
-    encoded = u32(len(pairs)) + b"".join(lp(name) + lp(value) for name, value in pairs)
-    aad = b"claviger/v1/aad\0" + head + tenant + encoded
-    return head, AESGCM(okm[:32]), aad
+    return head, AESGCM(okm[:32]), b"claviger/v1/aad\0" + head + tenant + canonical(pairs)
 
 
 def ciphertext(material, tenant, key_id, version, material_id, plaintext, pairs, salt, nonce):
     head, aead, aad = envelope(1, material, tenant, key_id, version, material_id, pairs, salt, nonce)
-    return head + aead.encrypt(nonce, plaintext, aad)
+    return head + aead.encrypt(nonce, plaintext, aad if tenant else sha256(aad))
 
 
-def stream(material, tenant, key_id, version, material_id, plaintext, pairs, salt, nonce_prefix):
-    head, aead, aad = envelope(2, material, tenant, key_id, version, material_id, pairs, salt, nonce_prefix + bytes(5))
+def stream(material, tenant, key_id, version, material_id, plaintext, pairs, salt, nonce_prefix, bound):
+    head, aead, aad = envelope(2, material, tenant, key_id, version, material_id, pairs, salt, nonce_prefix + u8(bound) + bytes(4))
     chunks = [plaintext[at : at + 65_536] for at in range(0, len(plaintext), 65_536)] or [b""]
     for i, chunk in enumerate(chunks):
         last = i == len(chunks) - 1
@@ -463,10 +522,10 @@ def stream(material, tenant, key_id, version, material_id, plaintext, pairs, sal
     return head
 
 
-def streamed(material, tenant, key_id, version, material_id, plaintext_bytes, pairs, salt, nonce_prefix):
+def streamed(material, tenant, key_id, version, material_id, plaintext_bytes, pairs, salt, nonce_prefix, bound):
     """Whole where it is short, else by its digest, its header and its last tag."""
     plaintext = bytes(i % 251 for i in range(plaintext_bytes))
-    whole = stream(material, tenant, key_id, version, material_id, plaintext, pairs, salt, nonce_prefix)
+    whole = stream(material, tenant, key_id, version, material_id, plaintext, pairs, salt, nonce_prefix, bound)
     short = {"stream": whole} if plaintext_bytes < 100 else {}
     return {
         "plaintext_bytes": plaintext_bytes, "context": pairs, "salt": salt, "nonce_prefix": nonce_prefix,
@@ -650,7 +709,7 @@ def marks():
 LABELS = [
     "locker", "slot-lock", "slot-root", "root-commit", "keyring-key", "keyring", "record", "bucket", "material", "message",
     "aad", "share", "share-proof-key", "share-proof", "tenant-tag", "record-tag", "audit-tag", "share-transit", "root-transit",
-    "root-holder", "lthash",
+    "root-holder", "lthash", "bound-message",
 ]  # fmt: skip
 
 
@@ -713,6 +772,23 @@ def vectors():
         (b"attack at dawn", [("purpose", "orders")]),
         (bytes(range(256)) * 3, [("b", "2"), ("a", "1"), ("\u00e9", "\u6f22"), ("aa", ""), ("", "empty")]),
     ]
+    lengths = [(0, []), (9, messages[2][1]), (65_536, []), (65_537, messages[1][1]), (200_000, [])]
+
+    def ciphertexts(tenant):
+        return [
+            {
+                "plaintext": p, "context": c, "salt": fill(0xE0 + i), "nonce": fill(0xF0 + i, 12),
+                "ciphertext": ciphertext(material, tenant, key_id, 3, material_id, p, c, fill(0xE0 + i), fill(0xF0 + i, 12)),
+            }
+            for i, (p, c) in enumerate(messages)
+        ]  # fmt: skip
+
+    def streams(tenant, bound):
+        return [
+            streamed(material, tenant, key_id, 3, material_id, n, c, fill(0xA0 + i), fill(0xB0 + i, 7), bound)
+            for i, (n, c) in enumerate(lengths)
+        ]
+
     founding = genesis(ed_public(ring.txn))
     return {
         "labels": {"claviger/v1/" + l: kdf(u, "claviger/v1/" + l, ctx(), 32) for l in LABELS},
@@ -756,21 +832,14 @@ def vectors():
             "seed": fill(0x77), "salts_seed": fill(0x78), "sealed_bytes": len(sealed_buckets), "sealed_sha256": sha256(sealed_buckets),
             "first": sealed_buckets[6:86], "last": sealed_buckets[-80:],
         },
-        "material": {
-            "tenant": tenant, "key": key_id, "version": 3, "material": material_id, "algorithm": 1, "usage": 12, "exportable": 0, "origin": 1,
-            "secret": material, "salt": fill(0xDD), "sealed": material_sealed(keys, tenant, key_id, 3, material_id, material, fill(0xDD)),
-        },
-        "ciphertexts": [
-            {
-                "plaintext": p, "context": c, "salt": fill(0xE0 + i), "nonce": fill(0xF0 + i, 12),
-                "ciphertext": ciphertext(material, tenant, key_id, 3, material_id, p, c, fill(0xE0 + i), fill(0xF0 + i, 12)),
-            }
-            for i, (p, c) in enumerate(messages)
-        ],
-        "streams": [
-            streamed(material, tenant, key_id, 3, material_id, n, c, fill(0xA0 + i), fill(0xB0 + i, 7))
-            for i, (n, c) in enumerate([(0, []), (9, messages[2][1]), (65_536, []), (65_537, messages[1][1]), (200_000, [])])
-        ],
+        "material": material_vector(keys, tenant, key_id, material_id, 1, 12, 0, 1, material),
+        "materials": [material_vector(keys, tenant, key_id, material_id, *one) for one in materials()],
+        "object": managed_object(ring, keys),
+        "tenants": [u16(1) + u64(5) + u64(6) + u32(8) + u32(7), u16(2) + u64(5) + u64(6) + u32(8) + u32(7) + u32(10) + u32(9)],
+        "ciphertexts": ciphertexts(tenant),
+        "streams": streams(tenant, False),
+        "bound_streams": streams(tenant, True),
+        "format_2": {"ciphertexts": ciphertexts(b""), "streams": streams(b"", False), "bound_streams": streams(b"", True)},
         "genesis": {"bytes": founding, "lineage": sha256(b"claviger/v1/genesis\0", founding), "aloud": aloud(sha256(b"claviger/v1/genesis\0", founding))},
         "header": signed(
             b"claviger/v1/header\0",

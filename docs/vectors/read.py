@@ -18,11 +18,11 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
-from make import ctx, hkdf_expand, kdf, lp, lthash, mac, public_of, sha256, times
+from make import bucket_of, canonical, ctx, hkdf_expand, kdf, lp, lthash, mac, public_of, sha256, times
 from make import u8, u16, u32, u64, xwing_decapsulate, xwing_public
 
 HEADER, SLOT, ROSTER, KEYRING, GENESIS, KEY, MATERIAL, BUCKETS = 1, 2, 3, 8, 9, 128, 129, 130
-REGIONAL = {2, 3, 4, 7, 10, 11, 12, 13, 14, 134, 135}
+REGIONAL = {2, 3, 4, 7, 10, 11, 12, 13, 14, 15, 134, 135}
 NO_TENANT = bytes(16)
 
 
@@ -315,7 +315,7 @@ class Keys:
         return su_open(wrapping, "claviger/v1/material", context, sealed[2:]), tenant
 
     def bucket_key(self, chosen_by):
-        bucket, epoch = int.from_bytes(chosen_by[:2], "big") >> 4, int.from_bytes(self.buckets[2:6], "big")
+        bucket, epoch = bucket_of(chosen_by), int.from_bytes(self.buckets[2:6], "big")
         wrapped = self.buckets[6 + 80 * bucket :][:80]
         return su_open(self.epochs[epoch], "claviger/v1/bucket", ctx(self.lineage, u32(epoch), u16(bucket)), wrapped)
 
@@ -343,14 +343,19 @@ class Keys:
         """Section 9."""
         assert data[:4] == b"CLAV" and data[4] in (1, 2) and data[5] in (1, 2), "not a ciphertext"
         version = int.from_bytes(data[24:28], "big")
-        key = next((key for key in self.keys if key["id"] == data[8:24] and version in key["origins"]), None)
+        # Several keys may have the same id.
+        names = lambda key: (key["id"] + u32(number) + material for number, material, _ in key["versions"] if number in key["origins"])
+        key = next((key for key in self.keys if data[8:36] in names(key)), None)
         assert key, "the snapshot has no such key, or the version was destroyed"
         material, tenant = self.material(key, version, data[28:36])
         bound = [tenant] if data[4] == 1 else []
-        derived = kdf(material, "claviger/v1/message", ctx(data[:68], *bound), 64)
+        assert data[5] == 1 or data[75:80] in (bytes(5), b"\1" + bytes(4)), "an unknown kind of stream"
+        if data[5] == 2 and data[75] == 1:
+            derived = kdf(material, "claviger/v1/bound-message", ctx(data[:68], *bound, sha256(canonical(pairs))), 64)
+        else:
+            derived = kdf(material, "claviger/v1/message", ctx(data[:68], *bound), 64)
         assert derived[32:] == data[80:112], "another key or context"
-        pairs = sorted((name.encode(), value.encode()) for name, value in pairs)
-        aad = b"claviger/v1/aad\0" + data[:112] + b"".join(bound) + u32(len(pairs)) + b"".join(lp(n) + lp(v) for n, v in pairs)
+        aad = b"claviger/v1/aad\0" + data[:112] + b"".join(bound) + canonical(pairs)
         cipher = AESGCM(derived[:32])
         if data[5] == 1:
             return cipher.decrypt(data[68:80], data[112:], aad if data[4] == 1 else sha256(aad))

@@ -1,26 +1,31 @@
 //! Every format against the committed vectors, both ways: sealing with the same values gives the same bytes, and the
 //! vectors' bytes open. The vectors come from `docs/vectors/make.py`, which shares no code with this crate.
 
+use claviger_core::algorithm::{Family, Hash};
 use claviger_core::ciphertext::{
-    self, CHUNK_BYTES, Ciphertext, Context, Cutter, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader,
+    self, Binding, CHUNK_BYTES, Ciphertext, Context, Cutter, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader,
     StreamOpener, StreamSealer,
 };
 use claviger_core::codec::Canonical;
-use claviger_core::crypto;
+use claviger_core::crypto::{self, private::PrivateKey};
 use claviger_core::custody::key_slot::{Halves, KeySlot, NewSlot, Root, SlotKek, SlotKind, slots_digest};
 use claviger_core::custody::share::{self, Share, ShareContext};
+use claviger_core::decide::VersionId;
 use claviger_core::drbg::{Drbg, Fresh};
 use claviger_core::error::{InvalidRequestKind, UnavailableKind};
 use claviger_core::kdf::{self, Ctx, Label, label};
 use claviger_core::kem::{self, KemPublic, KemSecret, SealedBox};
+use claviger_core::key::TenantPolicy;
 use claviger_core::keyring::{Keyring, SlotPublic};
 use claviger_core::lthash::LtHash;
 use claviger_core::material::{Algorithm, Material, MaterialContext, Origin, Usage, WrappingKeys};
 use claviger_core::member_list::{CustodianKeys, Holder};
 use claviger_core::name::{Digest, KeyId, Lineage, MaterialId, NodeId, RequestId, Signature, VerifyingKey};
+use claviger_core::object::{AES, ObjectKind, ObjectRecord, ObjectSpec, ObjectState, RestorableObject};
 use claviger_core::policy::Operation;
 use claviger_core::record::{RecordKey, TenantTag};
 use claviger_core::secret::{Secret32, SecretBytes};
+use claviger_core::time::UnixMs;
 use serde_json::Value;
 
 fn vectors(section: &str) -> Value {
@@ -317,34 +322,103 @@ fn buckets_seal_alike() {
     assert!(WrappingKeys::open(&sealed, &keyring(), &lineage()).is_some());
 }
 
-fn material() -> (MaterialContext, Material) {
-    let v = vectors("material");
+fn material(v: &Value) -> Material {
     let context = MaterialContext {
         tenant: TenantTag(array(&v["tenant"])),
         key: KeyId(array(&v["key"])),
         version: number(&v["version"]),
         material: MaterialId(array(&v["material"])),
-        algorithm: Algorithm::Aes256Gcm,
+        algorithm: Algorithm::from_number(number(&v["algorithm"])).unwrap(),
         usage: Usage::from_bits(number(&v["usage"])).unwrap(),
-        exportable: false,
-        origin: Origin::Generated,
+        exportable: v["exportable"] == 1,
+        origin: Origin::from_bytes(&[number(&v["origin"])]).unwrap(),
     };
-    assert_eq!((number::<u8>(&v["algorithm"]), number::<u8>(&v["exportable"]), number::<u8>(&v["origin"])), (1, 0, 1));
-    (context, Material::generate(context, fresh(&v["secret"])))
+    Material::new(context, SecretBytes::take(bytes(&v["secret"])))
+}
+
+fn wrapping_keys() -> WrappingKeys {
+    WrappingKeys::generate(&mut drbg(&vectors("buckets")["seed"]))
 }
 
 #[test]
 fn material_seals_alike() {
-    let (v, (context, material)) = (vectors("material"), material());
-    let wrapping_keys = WrappingKeys::generate(&mut drbg(&vectors("buckets")["seed"]));
-    assert_eq!(wrapping_keys.seal_material(&material, fresh(&v["salt"])), bytes(&v["sealed"]));
-    assert!(wrapping_keys.open_material(&context, &bytes(&v["sealed"])).is_some());
+    let wrapping_keys = wrapping_keys();
+    for v in list(&vectors("materials")).iter().chain([&vectors("material")]) {
+        let material = material(v);
+        let (context, algorithm) = (material.context(), material.context().algorithm);
+        assert_eq!(context.usage, Usage::of(algorithm));
+        assert_eq!(wrapping_keys.seal_material(&material, fresh(&v["salt"])), bytes(&v["sealed"]));
+        let opened = wrapping_keys.open_material(context, &bytes(&v["sealed"])).unwrap();
+        assert_eq!(opened.secret().expose(), bytes(&v["secret"]));
+        let is_usable = algorithm == Algorithm::Aes256Gcm || PrivateKey::parse(algorithm, opened.secret()).is_some();
+        assert!(is_usable, "{algorithm:?}");
+        let id = VersionId { key: context.key, number: context.version, material: context.material, check: None };
+        assert_eq!(id.checked(algorithm, opened.secret()).to_bytes(), bytes(&v["version_id"]));
+    }
+}
+
+#[test]
+fn every_family_of_algorithms_has_a_vector_of_its_material() {
+    let family = |algorithm: Algorithm| match algorithm.family() {
+        Family::Rsa(scheme, ..) => Family::Rsa(scheme, 0, Hash::Sha256),
+        other => other,
+    };
+    let covered: Vec<_> = list(&vectors("materials")).iter().map(|v| family(material(v).context().algorithm)).collect();
+    for algorithm in Algorithm::ALL {
+        assert!(covered.contains(&family(*algorithm)), "{algorithm:?}");
+    }
+}
+
+#[test]
+fn objects_are_stored_alike() {
+    let (v, ring, wrapping_keys) = (vectors("object"), keyring(), wrapping_keys());
+    let object = ObjectRecord::from_bytes(&bytes(&v["record"])).unwrap();
+    assert_eq!(object.to_bytes(), bytes(&v["record"]));
+    assert_eq!(object.spec, ObjectSpec::raw(ObjectKind::SymmetricKey, AES, 256, 12));
+    assert_eq!((object.created.0, object.updated.0, object.state()), (5, 6, ObjectState::Active));
+    let secret = SecretBytes::take(bytes(&v["secret"]));
+    assert_eq!(wrapping_keys.seal_object(&object, &secret, fresh(&v["salt"])), bytes(&v["sealed"]));
+    assert_eq!(wrapping_keys.open_object(&object, &bytes(&v["sealed"])).unwrap().expose(), secret.expose());
+    let places = [
+        ("tenant", ring.tenant_record(&object.path.tenant)),
+        ("last_use", ring.last_use_record(&"tenants/acme/keys/invoice".parse().unwrap())),
+        ("object", ring.object_record(&object.path)),
+        ("destroyed", ring.destroyed_object_record(&object.path)),
+        ("material", ring.object_material_record(&object.path)),
+        ("restorable", ring.restorable_object_record(&object.path)),
+        ("name", ring.object_name_record(&object.path.tenant, &object.metadata.names[0])),
+    ];
+    for (name, place) in places {
+        assert_eq!(place.to_bytes(), bytes(&v["places"][name]), "{name}");
+    }
+    let restorable = RestorableObject { object, until: UnixMs(7) };
+    assert_eq!(restorable.to_bytes(), bytes(&v["restorable"]));
+    assert_eq!(RestorableObject::from_bytes(&bytes(&v["restorable"])), Ok(restorable));
+}
+
+#[test]
+fn tenants_are_stored_alike() {
+    let first = TenantPolicy { rotation_period_ms: 5, destroy_wait_ms: 6, keys_max: 8, keys: 7, ..Default::default() };
+    for (at, policy) in [first, TenantPolicy { objects_max: 10, objects: 9, ..first }].into_iter().enumerate() {
+        let record = bytes(&vectors("tenants")[at]);
+        assert_eq!(policy.to_bytes(), record);
+        assert_eq!(TenantPolicy::from_bytes(&record), Ok(policy));
+    }
+}
+
+/// The vectors of a section in both formats, each with its material. Format 2 is made with an exportable key, and with an imported one.
+fn in_both_formats(section: &str) -> Vec<(Material, Value)> {
+    let (first, second) = (vectors(section), &vectors("format_2")[section]);
+    let portable = vectors("materials");
+    let portable: Vec<_> = list(&portable).iter().filter(|v| v["algorithm"] == 1).collect();
+    let [imported, exportable] = portable[..] else { panic!("two AES keys are expected in `materials`") };
+    let sections = [(&vectors("material"), &first), (exportable, second), (imported, second)];
+    sections.into_iter().flat_map(|(key, all)| list(all).iter().map(move |v| (material(key), v.clone()))).collect()
 }
 
 #[test]
 fn ciphertexts_seal_alike() {
-    let (_, material) = material();
-    for v in list(&vectors("ciphertexts")) {
+    for (material, v) in in_both_formats("ciphertexts") {
         let pairs: Vec<(String, String)> = serde_json::from_value(v["context"].clone()).unwrap();
         let (context, plaintext) = (Context::new(&pairs).unwrap(), bytes(&v["plaintext"]));
         let sealed = ciphertext::encrypt(&material, &plaintext, &context, fresh(&v["salt"]), fresh(&v["nonce"]));
@@ -394,17 +468,19 @@ fn open_stream(material: &Material, context: &Context, stream: &[u8]) -> Vec<u8>
 
 #[test]
 fn streams_seal_alike() {
-    let (_, material) = material();
-    for v in list(&vectors("streams")) {
+    check_streams("streams", Binding::None);
+}
+
+#[test]
+fn streams_whose_key_is_bound_to_the_context_seal_alike() {
+    check_streams("bound_streams", Binding::Context);
+}
+
+fn check_streams(section: &str, binding: Binding) {
+    for (material, v) in in_both_formats(section) {
         let pairs: Vec<(String, String)> = serde_json::from_value(v["context"].clone()).unwrap();
         let (context, plaintext) = (Context::new(&pairs).unwrap(), counting(number(&v["plaintext_bytes"])));
-        let sealer = StreamSealer::begin(
-            &material,
-            &context,
-            claviger_core::ciphertext::Binding::None,
-            fresh(&v["salt"]),
-            fresh(&v["nonce_prefix"]),
-        );
+        let sealer = StreamSealer::begin(&material, &context, binding, fresh(&v["salt"]), fresh(&v["nonce_prefix"]));
         let stream = seal_stream(&material, &plaintext, sealer);
         assert_eq!(stream.len(), number::<usize>(&v["stream_bytes"]));
         assert_eq!(stream[..STREAM_HEADER_BYTES], array::<STREAM_HEADER_BYTES>(&v["head"]));

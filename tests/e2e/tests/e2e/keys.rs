@@ -177,6 +177,33 @@ fn keys_that_were_stored_in_format_2_open_also_without_claviger() {
     );
 }
 
+/// The stored node has security keys, whose table is not among the shared ones of the state hash.
+#[test]
+fn the_independent_reader_opens_bound_streams_and_tells_keys_with_the_same_id_apart() {
+    let folder = Folder::new("reader").unwrap();
+    shell(&folder, r#"tar -xzf "$TOP/tests/compat/format-2/security-keys.tar.gz""#);
+    let _node = development_node(&folder);
+    shell(
+        &folder,
+        r#"
+        admin key create generated; admin key create wrapper -a rsa_oaep_4096_sha256_aes_256
+        for twin in 1 2; do
+            openssl rand -out secret 32
+            admin key import twin$twin secret -a aes_256_gcm --format raw --wrapping-key wrapper --version-id $(printf %032d%08d%016d 7 1 $twin)
+        done
+        seq 100000 > long
+        for key in generated twin1 twin2; do app encrypt -k $key -c year=2026 long -o $key.clav; done
+        admin operator snapshot save --out now.snapshot
+        reader() { /usr/bin/python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key "$@"; }
+        for file in *.clav; do
+            [ $(od -An -j75 -N1 -tu1 $file) = 1 ]
+            reader --context year=2026 --decrypt $file | cmp - long
+        done
+        refused "another key or context" reader --context year=2027 --decrypt generated.clav
+    "#,
+    );
+}
+
 #[test]
 fn what_was_stored_at_feature_level_7_opens() {
     let folder = Folder::new("format-3").unwrap();
