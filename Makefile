@@ -147,7 +147,7 @@ deploy-check: setup ## Alert rules and their tests, dashboard, compose file, she
 	deploy/rolling-restart.test.sh
 
 .PHONY: sim
-sim: sim-build ## The whole cluster in a simulated world, 4 minutes of seeds (SEED=n replays one, MINUTES=m takes longer)
+sim: sim-build ## The whole cluster in a simulated world: all kept seeds, and fresh ones for up to 4 minutes (SEED=n replays one, MINUTES=m takes longer)
 ifdef SEED
 	$(SIM) --seed $(SEED) $(if $(WITHOUT),--without $(WITHOUT)) $(if $(UNTIL),--until $(UNTIL)) $(if $(MUTANT),--mutant $(MUTANT)) $(if $(TRACE),--trace $(TRACE)) $(if $(CANARY),--canary)
 else ifdef MINUTES
