@@ -187,6 +187,8 @@ fn the_independent_reader_opens_bound_streams_and_tells_keys_with_the_same_id_ap
         &folder,
         r#"
         admin key create generated; admin key create wrapper -a rsa_oaep_4096_sha256_aes_256
+        # This waits for feature level 7, without which streams are not bound.
+        admin tenant set acme --objects 10
         for twin in 1 2; do
             openssl rand -out secret 32
             admin key import twin$twin secret -a aes_256_gcm --format raw --wrapping-key wrapper --version-id $(printf %032d%08d%016d 7 1 $twin)
