@@ -165,7 +165,7 @@ fn ciphertext(bytes: &[u8]) {
     assert!((OVERHEAD_BYTES..=OVERHEAD_BYTES + PLAINTEXT_BYTES_MAX).contains(&bytes.len()));
     let version = header.version.to_be_bytes();
     let parts: [&[u8]; 7] = [
-        b"CLAV\x01\x01\0\0",
+        &[b'C', b'L', b'A', b'V', header.format, 1, 0, 0],
         &header.key.0,
         &version,
         &header.material.0,
