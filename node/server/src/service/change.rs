@@ -89,9 +89,11 @@ impl Service {
                 return Ok(done);
             }
             let verdict = self.decided(ctx, &reading, permit, &request, &decide);
+            let level = reading.view.feature_level();
             drop(reading);
             if matches!(verdict, Err(Error::InvalidRequest(InvalidRequest::NeedsUpgrade))) {
-                self.await_level(FeatureLevel::SUPPORTED).await?;
+                // Any higher level may be enough for this change.
+                self.await_level(FeatureLevel(level.0 + 1)).await?;
                 continue;
             }
             let decision = match verdict? {
