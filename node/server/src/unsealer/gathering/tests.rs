@@ -241,8 +241,12 @@ fn shares_are_wiped_when_the_time_of_their_ceremony_is_over() {
         let cluster = TestCluster::founded().await;
         brings(&cluster, 2, 0).await;
         let unsealer = cluster.node(2).unsealer().clone();
+        // An hour of their heartbeats would take minutes to simulate.
+        cluster.kill(1);
+        cluster.kill(3);
+        runtime::sleep(Duration::from_millis(CEREMONY_MS) - LIMIT).await;
         assert!(unsealer.ceremony.lock().is_some());
-        runtime::sleep(Duration::from_millis(CEREMONY_MS) + LIMIT).await;
+        runtime::sleep(2 * LIMIT).await;
         assert!(unsealer.ceremony.lock().is_none(), "not only out of sight");
     });
 }
