@@ -151,7 +151,8 @@ impl Service {
     /// Deletes all expired requests and approvals. Several nodes do this; one of them is accepted.
     async fn delete_expired(&self) -> Result<(), Error> {
         let (mut after, mut expired) = (None, Vec::new());
-        let at_once = if buggify!("requests expire in small steps") { 8 } else { REQUESTS_AT_ONCE };
+        let is_small = buggify!("requests expire in small steps") || mutation!(FewRequestsExpire);
+        let at_once = if is_small { 4 } else { REQUESTS_AT_ONCE };
         loop {
             let txn = {
                 let (opened, view) = (self.seal.opened()?, self.ledger.view());
