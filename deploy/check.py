@@ -63,6 +63,11 @@ def outcomes_in_source():
     return words - {"pending"}
 
 
+def reasons_of_the_command_line() -> set[str]:
+    source = text("client/cli/src/failure.rs") + text("client/cli/src/main.rs")
+    return set(re.findall(r'(?:=> |because\()"(\w+)"', source))
+
+
 def outcomes_on_the_page():
     """The words in backquotes in the first columns of the tables of docs/errors.md."""
     rows = re.findall(r"^\|([^|]*)\|", text("docs/errors.md"), re.M)
@@ -163,7 +168,7 @@ def tls_files(toml):
 def main(promtool):
     files = parsed()
     metrics, outcomes = metrics_on_the_page(), outcomes_in_source()
-    same("docs/errors.md", outcomes, outcomes_on_the_page())
+    same("docs/errors.md", outcomes | reasons_of_the_command_line(), outcomes_on_the_page())
 
     rules = [rule for group in files["deploy/prometheus/claviger.rules.yml"]["groups"] for rule in group["rules"]]
     known = metrics | PROMETHEUS_OWN | {rule["record"] for rule in rules if "record" in rule}
