@@ -162,7 +162,7 @@ fn pem_block(text: &str, wanted: &str) -> Result<WipedBytes, Failure> {
     // Errors repeat the label. After a damaged first line it would run on into the key.
     let is_named = |(label, _): &(&str, &str)| {
         label.len() <= 40
-            && label.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || b" #.".contains(&byte))
+            && label.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || b" #.-".contains(&byte))
     };
     let blocks: Vec<_> =
         text.split("-----BEGIN ").skip(1).filter_map(|block| block.split_once("-----")).filter(is_named).collect();
