@@ -240,9 +240,7 @@ async fn receive<I>(
     warnings: Arc<ExpiryWarnings>,
     guests: mpsc::Sender<Guest<I>>,
 ) {
-    if let Some(service) = &listener_config.only_while_healthy
-        && !service.is_healthy().await
-    {
+    if listener_config.only_while_healthy.as_ref().is_some_and(|service| service.check_health().is_err()) {
         return;
     }
     let (limit, handshake) = (Duration::from_millis(HANDSHAKE_MS_MAX), listener_config.traffic.handshake());

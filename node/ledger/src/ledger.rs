@@ -147,9 +147,10 @@ impl Ledger {
         self.barrier_led_within(deadline, deadline).await
     }
 
-    /// As [`Ledger::read_index`], but fails earlier if no leader is confirmed within `leader`.
-    pub async fn barrier_led_within(&self, leader: Duration, deadline: Duration) -> Result<Revision, Unavailable> {
-        let (leader, deadline) = (runtime::now() + leader.min(deadline), runtime::now() + deadline);
+    /// As [`Ledger::read_index`], but fails earlier if no leader is confirmed within `stall`, or if this node then applies nothing
+    /// for that long.
+    pub async fn barrier_led_within(&self, stall: Duration, deadline: Duration) -> Result<Revision, Unavailable> {
+        let (leader, deadline) = (runtime::now() + stall.min(deadline), runtime::now() + deadline);
         let confirmed = loop {
             let mut news = match runtime::timeout_at(leader, self.0.read_index.join()).await {
                 Ok(Ok(confirmed)) => break confirmed,
@@ -161,12 +162,12 @@ impl Ledger {
                 return Err(Unavailable::Stopped);
             }
         };
-        let shown = *self.0.shared_state.revision.borrow();
-        let revision = if shown.index >= confirmed.index {
-            shown
-        } else {
-            self.revised(deadline, |r| (r.index >= confirmed.index).then_some(*r)).await?
-        };
+        let mut revision = *self.0.shared_state.revision.borrow();
+        while revision.index < confirmed.index {
+            let applied = revision.index;
+            revision =
+                self.revised(deadline.min(runtime::now() + stall), |r| (r.index > applied).then_some(*r)).await?;
+        }
         // A halted node may have a wrong state, so it must not serve reads.
         if self.0.halt.halted() {
             return Err(Unavailable::Stopped);
@@ -342,8 +343,7 @@ impl Ledger {
         }
     }
 
-    /// Answers a frame of kind `Raft`, `Propose`, `ReadIndex`, `Compare`, `Discovery` or `RollbackCheck`. The error names the
-    /// reason of a refusal.
+    /// Answers a frame of a kind that the ledger handles. The error names the reason of a refusal.
     pub fn handle(&self, from: PeerCertificate, frame: Frame) -> BoxFuture<'static, Result<Bytes, String>> {
         let handler = self.0.handler.clone();
         Box::pin(async move { handler.handle(from, frame).await })

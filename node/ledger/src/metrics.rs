@@ -50,6 +50,8 @@ pub struct LedgerMetrics {
     pub leader: Option<NodeId>,
     /// True if this node leads.
     pub leads: bool,
+    /// True if this node votes, by the newest membership in its log.
+    pub votes: bool,
     /// The newest term that this node knows.
     pub term: u64,
     pub last_log_index: u64,
@@ -89,6 +91,7 @@ impl LedgerMetrics {
         LedgerMetrics {
             leader: raft.current_leader.map(NodeId),
             leads: raft.state.is_leader(),
+            votes: raft.membership_config.membership().voter_ids().any(|node| node == raft.id),
             term: raft.current_term,
             last_log_index,
             purged_index: raft.purged.map_or(0, |last| last.index),

@@ -1,10 +1,10 @@
-//! The node's periodic tasks: follow the seal and the HSM, open a static slot, expire old data.
+//! The node's periodic tasks: probe the cluster, follow the seal and the HSM, open a static slot, expire old data.
 
 use crate::api::Health;
 use crate::audit::AuditManager;
 use crate::membership::Membership;
 use crate::node::task;
-use crate::service::Service;
+use crate::service::{PROBE_EVERY, Service};
 use crate::unsealer::{Unsealer, attend, follow_terms, gather, probe};
 use claviger_core::decide;
 use claviger_core::error::Error;
@@ -22,6 +22,10 @@ const RESHARING_EVERY: Duration = Duration::from_secs(10);
 const LEVEL_EVERY: Duration = Duration::from_secs(5);
 /// How often a node checks whether its clock has leapt, and whether cluster time lags.
 const TIME_EVERY: Duration = Duration::from_secs(1);
+/// Pause after a failed probe of the cluster.
+const PROBE_AGAIN: Duration = Duration::from_millis(25);
+/// How often the gRPC health service gets the result of the probe.
+const HEALTH_EVERY: Duration = Duration::from_millis(200);
 /// How often expired requests are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 /// How often a node with a static slot checks whether its state is confirmed.
@@ -37,7 +41,9 @@ const STEP_EVERY: Duration = Duration::from_millis(20);
 pub(crate) fn start(unsealer: &Arc<Unsealer>, health: Health) {
     let service = &unsealer.service;
     unsealer.audit.start();
-    task(follow_seal(Arc::downgrade(&unsealer.audit), health));
+    task(close_left_open(Arc::downgrade(&unsealer.audit)));
+    task(probe_cluster(Arc::downgrade(service)));
+    task(report_health(Arc::downgrade(service), health));
     task(follow_ledger(Arc::downgrade(unsealer)));
     task(expire_requests(Arc::downgrade(service)));
     task(finish_resharing(Arc::downgrade(unsealer)));
@@ -184,21 +190,45 @@ impl Service {
     }
 }
 
-async fn follow_seal(audit: Weak<AuditManager>, health: Health) {
+async fn probe_cluster(service: Weak<Service>) {
+    loop {
+        let Some(service) = service.upgrade() else { return };
+        let pause = if service.probe_cluster().await { PROBE_EVERY } else { PROBE_AGAIN };
+        drop(service);
+        runtime::sleep(pause).await;
+    }
+}
+
+/// Passes the node's health on to the clients that watch it. A change of the seal or of the audit log is passed on at once.
+async fn report_health(service: Weak<Service>, health: Health) {
+    let Some((mut open, mut usable)) = service.upgrade().map(|s| (s.seal.follow(), s.audit_log.follow_usable())) else {
+        return;
+    };
+    let mut reported = false;
+    loop {
+        drop((open.borrow_and_update(), usable.borrow_and_update()));
+        let Some(serving) = service.upgrade().map(|service| service.check_health().is_ok()) else { return };
+        if serving != reported {
+            health.set_serving(serving).await;
+            reported = serving;
+        }
+        let _ = runtime::timeout(HEALTH_EVERY, select(open.changed(), usable.changed())).await;
+    }
+}
+
+/// Closes the records that a crash left open, at the first opening after the start. This process closes its own.
+async fn close_left_open(audit: Weak<AuditManager>) {
     let Some((mut open, mut usable)) =
         audit.upgrade().map(|a| (a.service.seal.follow(), a.service.audit_log.follow_usable()))
     else {
         return;
     };
-    // Records that a crash left open are closed once after the start. This process closes its own.
-    let mut left_open = true;
     loop {
         let now_open = *open.borrow_and_update();
         drop(usable.borrow_and_update());
         let Some(audit) = audit.upgrade() else { return };
-        health.set_open(now_open && !audit.service.audit_log.failed()).await;
-        if now_open && left_open {
-            left_open = !settled(audit.close_left_open().await);
+        if now_open && settled(audit.close_left_open().await) {
+            return;
         }
         drop(audit);
         if select(open.changed(), usable.changed()).await.factor_first().0.is_err() {

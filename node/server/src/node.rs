@@ -213,6 +213,7 @@ impl Node {
             clocks_asked: tokio::sync::Mutex::default(),
             stopping: watch::channel(false).0,
             reload_failed: AtomicBool::new(false),
+            probe_failure: parking_lot::Mutex::default(),
             config,
             env,
             ledger,
@@ -319,6 +320,7 @@ impl Node {
         service.metrics.text(&Now {
             ledger: service.ledger.metrics(),
             open: service.seal.is_open(),
+            serving: service.check_health().is_ok(),
             ceremony_shares: self.unsealer.ceremony.lock().as_ref().and_then(|open| open.waits_with(clock.now())),
             audit_pages: service.audit_log.position().next - 1,
             audit_unsigned_pages: service.audit_log.unsigned(),

@@ -44,11 +44,6 @@ impl Session {
         self.service.seal_view()
     }
 
-    /// False if the node is sealed, cannot write its audit log, or reaches no majority.
-    pub async fn is_healthy(&self) -> bool {
-        self.service.is_healthy().await
-    }
-
     /// This node's own clock.
     pub fn now(&self) -> UnixMs {
         self.service.env.clock.now()

@@ -52,7 +52,7 @@ async fn route(session: &Session, request: &Request<'_>, fields: &mut Fields, qu
     };
     let path: Vec<&str> = request.path.split('/').filter(|part| !part.is_empty()).collect();
     match (method, path.strip_prefix(&["v1"]).unwrap_or_default()) {
-        ("GET", ["sys", "health"]) => Ok(system::health(session).await),
+        ("GET", ["sys", "health"]) => Ok(system::health(session)),
         ("GET", ["sys", "seal-status"]) => Ok(system::seal_status(session)),
         ("GET", ["sys", "leader"]) => Ok(system::leader()),
         ("GET", ["sys", "mounts"]) => system::list_mounts(session).await,

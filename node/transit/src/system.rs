@@ -25,8 +25,8 @@ pub fn seal_status(session: &Session) -> Reply {
     Reply { status: 200, json }
 }
 
-pub async fn health(session: &Session) -> Reply {
-    let status = match session.is_healthy().await {
+pub fn health(session: &Session) -> Reply {
+    let status = match session.service.check_health().is_ok() {
         true => 200,
         false if session.seal_view() == SealView::Uninitialized => 501,
         false => 503,

@@ -1,4 +1,4 @@
-//! `grpc.health.v1`: services that need keys report that they serve while the node is open, the others always do.
+//! `grpc.health.v1`: services that need keys report that they serve while the node can answer them, the others always do.
 
 use claviger_proto::v1::{
     approvals_server::ApprovalsServer, audit_server::AuditServer, cluster_server::ClusterServer,
@@ -28,13 +28,13 @@ impl Health {
         for name in always {
             health.reporter.set_service_status(name, ServingStatus::Serving).await;
         }
-        health.set_open(false).await;
+        health.set_serving(false).await;
         health
     }
 
     /// Sets the status of the services that need keys.
-    pub async fn set_open(&self, open: bool) {
-        let status = if open { ServingStatus::Serving } else { ServingStatus::NotServing };
+    pub async fn set_serving(&self, serving: bool) {
+        let status = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
         let data_plane = [
             <KeysServer<super::GrpcApi> as NamedService>::NAME,
             <ObjectsServer<super::GrpcApi> as NamedService>::NAME,

@@ -49,6 +49,8 @@ pub(crate) struct Now {
     pub ledger: LedgerMetrics,
     /// True if the node holds the root key.
     pub open: bool,
+    /// True if the node can answer calls that use keys.
+    pub serving: bool,
     /// Shares received by the ceremony that this node hosts. None if it hosts none.
     pub ceremony_shares: Option<usize>,
     /// Number of audit records in the audit log.
@@ -192,6 +194,7 @@ mod tests {
         Now {
             ledger,
             open: true,
+            serving: false,
             ceremony_shares: Some(2),
             audit_pages: 40,
             audit_unsigned_pages: 4,

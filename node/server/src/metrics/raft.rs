@@ -14,6 +14,7 @@ struct Peer {
 
 pub(super) struct RaftMetrics {
     leads: Gauge,
+    votes: Gauge,
     leader: Gauge,
     term: Gauge,
     last: Gauge,
@@ -44,6 +45,7 @@ impl RaftMetrics {
         let disputes_help = "Times that a voter reported another state than this node's as of the same log entry";
         RaftMetrics {
             leads: gauge(r, "raft_is_leader", "1 while this node leads"),
+            votes: gauge(r, "raft_is_voter", "1 while this node votes, 0 on a learner"),
             leader: gauge(r, "raft_leader_id", leader_help),
             term: gauge(r, "raft_term", "The newest term that this node knows"),
             last: gauge(r, "raft_last_log_index", "Log index of the last entry that this node has"),
@@ -61,6 +63,7 @@ impl RaftMetrics {
 
     pub fn note(&self, now: &LedgerMetrics) {
         self.leads.set(i64::from(now.leads));
+        self.votes.set(i64::from(now.votes));
         self.leader.set(now.leader.map_or(0, |node| figure(node.0)));
         self.term.set(figure(now.term));
         self.last.set(figure(now.last_log_index));

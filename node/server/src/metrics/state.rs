@@ -34,6 +34,7 @@ struct Share {
 
 pub(super) struct StateMetrics {
     open: Gauge,
+    serving: Gauge,
     ceremony_open: Gauge,
     ceremony_shares: Gauge,
     audit_pages: Gauge,
@@ -50,7 +51,7 @@ pub(super) struct StateMetrics {
 impl StateMetrics {
     pub fn register(r: &mut Registry) -> Self {
         let barrier_age = Perhaps::default();
-        let help = "Time since the last confirmed read barrier began; it also grows while there are no requests";
+        let help = "Time since the last confirmed read barrier began";
         r.register_with_unit("barrier_age", help, Unit::Seconds, barrier_age.clone());
         let hsm_up = Perhaps::default();
         let hsm_help = "1 while the node's HSM works; absent without an HSM";
@@ -69,6 +70,7 @@ impl StateMetrics {
         let unsigned_help = "Records of this node's audit book that the node has not signed yet";
         StateMetrics {
             open: gauge(r, "seal_open", open_help),
+            serving: gauge(r, "serving", "1 while the node can answer calls that use keys"),
             ceremony_open: gauge(r, "ceremony_open", ceremony_help),
             ceremony_shares: gauge(r, "ceremony_shares", shares_help),
             audit_pages: gauge(r, "audit_pages", "Records in this node's audit book"),
@@ -85,6 +87,7 @@ impl StateMetrics {
 
     pub fn note(&self, now: &Now) {
         self.open.set(i64::from(now.open));
+        self.serving.set(i64::from(now.serving));
         self.ceremony_open.set(i64::from(now.ceremony_shares.is_some()));
         self.ceremony_shares.set(figure(now.ceremony_shares.unwrap_or(0) as u64));
         self.audit_pages.set(figure(now.audit_pages));

@@ -15,6 +15,7 @@ mod cluster_time;
 mod crypto;
 mod data_keys;
 mod denial;
+mod health;
 mod idle;
 mod items;
 mod key_transfer;
@@ -33,6 +34,7 @@ mod workers;
 
 pub(crate) use caller_limit::{Admitted, CallerLimit, OfCallers};
 pub(crate) use clock_watch::ClockWatch;
+pub(crate) use health::{PROBE_EVERY, reason_word};
 
 pub use approvals::Approvals;
 pub use batch::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BatchRequest, Batched};
@@ -94,7 +96,7 @@ pub struct ReadOptions {
 /// How long a request may wait for a fresh reading.
 #[derive(Clone, Copy)]
 pub(crate) struct Patience {
-    /// For a leader that a majority follows.
+    /// For a leader that a majority follows, and for each step in applying the log.
     leader: Duration,
     /// In total.
     whole: Duration,
@@ -128,6 +130,8 @@ pub struct Service {
     pub(crate) stopping: watch::Sender<bool>,
     /// True while the newest certificate files are not those in use.
     pub(crate) reload_failed: AtomicBool,
+    /// Why the last probe of the cluster failed; none if it succeeded.
+    pub(crate) probe_failure: parking_lot::Mutex<Option<UnavailableReason>>,
 }
 
 /// A view of the records that is as fresh as requested, and the opened keys, for the computation of one answer.
@@ -193,15 +197,9 @@ impl Service {
         if has() { Ok(()) } else { Err(InvalidRequest::NeedsUpgrade.into()) }
     }
 
-    /// True if calls can be expected to succeed here. Asks the other nodes only if the last read index round has failed.
-    pub async fn is_healthy(&self) -> bool {
-        let works = self.seal.is_open() && !self.audit_log.failed() && !*self.stopping.borrow();
-        works && (!self.ledger.lacks_leader() || self.freshness(ReadOptions::default(), self.patience()).await.is_ok())
-    }
-
     /// The default, for callers that send no deadline.
     pub(crate) fn patience(&self) -> Patience {
-        Patience { leader: self.config.leader_wait, whole: self.config.request_wait }
+        Patience { leader: self.stall_limit(), whole: self.config.request_wait }
     }
 
     /// Waits until this node's records are as fresh as `read` asks. Returns how old an answer made from them may become.
@@ -301,9 +299,13 @@ pub(crate) fn answered_as(operation: Operation, seal: SealView) -> Result<(), Er
 }
 
 pub(crate) fn unavailable(why: Unavailable) -> Error {
-    Error::Unavailable(match why {
+    unavailable_reason(why).into()
+}
+
+fn unavailable_reason(why: Unavailable) -> UnavailableReason {
+    match why {
         Unavailable::NoQuorum => UnavailableReason::NoQuorum,
         Unavailable::Behind => UnavailableReason::Behind,
         Unavailable::Stopped => UnavailableReason::Stopping,
-    })
+    }
 }

@@ -1,6 +1,6 @@
 //! The status that nodes report to each other.
 
-use super::Service;
+use super::{Service, reason_word};
 use crate::peers::STATUS;
 use claviger_core::codec::Canonical;
 use claviger_core::error::{Error, UnavailableReason};
@@ -105,6 +105,7 @@ impl Service {
             SealView::Sealed => peer::PeerSeal::Sealed,
             SealView::Open => peer::PeerSeal::Open,
         };
+        let health = self.check_health();
         peer::StatusResponse {
             seal: state.into(),
             role: role_word(status.role).into(),
@@ -122,6 +123,8 @@ impl Service {
             feature_level: self.config.feature_level.0,
             clock_ms: clock.now.0,
             clock_leapt: clock.since_leap.is_some(),
+            serving: Some(health.is_ok()),
+            not_serving_reason: reason_word(health).into(),
         }
     }
 }

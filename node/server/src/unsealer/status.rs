@@ -3,7 +3,7 @@
 use super::Unsealer;
 use crate::service::RequestContext;
 use claviger_core::custody::ceremony::Progress;
-use claviger_core::error::Error;
+use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::member_list::Holder;
 use claviger_core::name::Segment;
 use claviger_core::policy::action::{GetCeremony, GetSealStatus};
@@ -15,6 +15,8 @@ pub struct SealStatus {
     /// Raft status and node id.
     pub own: Status,
     pub seal: SealView,
+    /// Why the node cannot answer calls that use keys.
+    pub health: Result<(), UnavailableReason>,
     /// From the newest cluster config; 0 before the initialization.
     pub generation: u64,
     /// Incremented by each seal-all.
@@ -55,6 +57,7 @@ impl Unsealer {
         Ok(SealStatus {
             own: self.service.ledger.status(),
             seal: self.service.seal.view(&view),
+            health: self.service.check_health(),
             generation: head.map_or(0, |h| h.generation),
             seal_epoch: head.map_or(0, |h| h.seal_epoch),
             shares: custodians.as_ref().map(|c| (c.threshold, c.holders.len().try_into().unwrap_or(u8::MAX))),

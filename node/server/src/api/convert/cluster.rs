@@ -80,6 +80,8 @@ fn node_out(node: NodeView) -> v1::NodeStatus {
         version: said.version,
         commit: said.commit,
         reload_failed: said.reload_failed,
+        serving: said.serving,
+        not_serving_reason: said.not_serving_reason,
         pid: said.pid,
         wanted: node.line.as_ref().map_or(v1::MemberRole::Unspecified, |line| role_out(line.role)).into(),
         seated: node.votes.is_some(),

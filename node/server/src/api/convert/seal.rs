@@ -47,6 +47,8 @@ pub(in crate::api) fn get_seal_status_done(status: SealStatus) -> v1::GetSealSta
         version: status.version.into(),
         commit: status.commit.into(),
         rehearsal: status.rehearsal,
+        serving: Some(status.health.is_ok()),
+        not_serving_reason: crate::service::reason_word(status.health).into(),
         waits_for: waits_for(&status.own).into(),
         share_epoch: status.share_epoch,
         held: status.held.map(|Holder { index, digest, .. }| v1::HeldShare {

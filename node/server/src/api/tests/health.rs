@@ -1,6 +1,7 @@
 //! Health checks: gRPC clients send calls only to nodes that report that they serve.
 
 use super::*;
+use claviger_core::error::UnavailableReason;
 use claviger_proto::DESCRIPTOR_SET;
 use prost::Message;
 use prost_types::FileDescriptorSet;
@@ -23,5 +24,47 @@ fn every_service_of_an_open_node_is_said_to_serve() {
                 HealthClient::new(test_node.node.routes()).check(req).await.map(|told| told.into_inner().status());
             assert!(matches!(told, Ok(ServingStatus::Serving)), "{service}: {told:?}");
         }
+    });
+}
+
+/// Asserts that gRPC health, the status and the metric of a node all say `expected`.
+async fn assert_health(cluster: &TestCluster, node: u64, expected: Result<(), UnavailableReason>) {
+    let req = HealthCheckRequest { service: "claviger.v1.Crypto".into() };
+    let grpc = HealthClient::new(cluster.node(node).routes()).check(req).await.unwrap().into_inner().status();
+    assert_eq!(grpc == ServingStatus::Serving, expected.is_ok(), "node {node}");
+    assert_eq!(cluster.status(node).await.health, expected, "node {node}");
+    let metric = format!("\nclaviger_serving {}\n", u8::from(expected.is_ok()));
+    assert!(cluster.node(node).metrics_text().contains(&metric), "node {node}");
+}
+
+#[test]
+fn health_follows_a_cut_off_node_without_any_call() {
+    simulate(async {
+        let cluster = TestCluster::founded().await;
+        crate::test_cluster::opens(&cluster, &cluster.node(1)).await.unwrap();
+        for cut_off in [1, 2, 3] {
+            cluster.cut(&[cut_off]);
+            runtime::sleep(Duration::from_secs(3)).await;
+            for node in [1, 2, 3] {
+                let expected = if node == cut_off { Err(UnavailableReason::NoQuorum) } else { Ok(()) };
+                assert_health(&cluster, node, expected).await;
+            }
+            cluster.cut(&[]);
+            runtime::sleep(Duration::from_secs(2)).await;
+            assert_health(&cluster, cut_off, Ok(())).await;
+        }
+    });
+}
+
+#[test]
+fn sealed_node_is_not_healthy() {
+    simulate(async {
+        let cluster = TestCluster::founded().await;
+        crate::test_cluster::opens(&cluster, &cluster.node(1)).await.unwrap();
+        runtime::yield_now().await;
+        assert_health(&cluster, 2, Ok(())).await;
+        cluster.seals_by_hand(2).await;
+        runtime::yield_now().await;
+        assert_health(&cluster, 2, Err(UnavailableReason::Sealed)).await;
     });
 }

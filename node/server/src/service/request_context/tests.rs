@@ -23,7 +23,10 @@ fn without_a_majority_a_caller_hears_so_in_time() {
         assert_eq!(asks_for_shares(&cluster, Some(Duration::from_secs(1))).await.0, None);
         cluster.cut(&[2, 3]);
         let (leader, second) = (NodeConfig::LEADER_WAIT, Duration::from_secs(1));
-        for (limit, least, most) in [(None, leader, leader + second), (Some(second), second / 2, second)] {
+        // By the third call the node knows that it cannot answer.
+        let calls =
+            [(Some(second), second / 2, second), (None, leader, leader + second), (None, second / 8, second / 2)];
+        for (limit, least, most) in calls {
             let (why, after) = asks_for_shares(&cluster, limit).await;
             assert_eq!(why, Some(UnavailableReason::NoQuorum.into()), "{limit:?}");
             assert!((least..most).contains(&after), "{limit:?}: after {after:?}");

@@ -1,0 +1,68 @@
+//! Whether this node can answer calls that use keys. gRPC health, Transit, KMIP, the status and a metric all report this one value.
+
+use super::{FRESH_FOR, Service, unavailable_reason};
+use claviger_core::error::UnavailableReason;
+use claviger_core::policy::SealView;
+use std::time::Duration;
+
+/// Pause between two probes while they succeed. With `FRESH_FOR` for the probe itself, a failure is known after 2.5 s.
+pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(500);
+/// How long a caller waits for the cluster while the probe fails. gRPC clients that ignore health checks then try the next node.
+const WAIT_WHILE_FAILING: Duration = Duration::from_millis(250);
+
+impl Service {
+    /// The reason that a call which uses a key would fail with now, if any.
+    pub fn check_health(&self) -> Result<(), UnavailableReason> {
+        match self.seal_view() {
+            _ if *self.stopping.borrow() => Err(UnavailableReason::Stopping),
+            SealView::Uninitialized => Err(UnavailableReason::NotInitialized),
+            SealView::Sealed => Err(UnavailableReason::Sealed),
+            SealView::Open if self.audit_log.failed() => Err(UnavailableReason::AuditLogFull),
+            SealView::Open if self.ledger.confirmed_at().is_none() => {
+                Err(self.current_probe_failure().unwrap_or(UnavailableReason::NoQuorum))
+            }
+            SealView::Open => self.current_probe_failure().map_or(Ok(()), Err),
+        }
+    }
+
+    /// Gets a read index and applies the log up to it, as every call does, unless a call has just done so. It also runs while the
+    /// node is sealed, so that the result is known when the node opens. True if it succeeded.
+    pub(crate) async fn probe_cluster(&self) -> bool {
+        let failure = match self.is_confirmed_within(PROBE_EVERY) {
+            true => None,
+            false => self.ledger.read_index(FRESH_FOR).await.err().map(unavailable_reason),
+        };
+        let before = std::mem::replace(&mut *self.probe_failure.lock(), failure);
+        if self.seal.is_open() {
+            match (before, failure) {
+                (None, Some(why)) => tracing::warn!(%why, "the node cannot answer calls"),
+                (Some(_), None) => tracing::info!("the node answers calls again"),
+                _ => {}
+            }
+        }
+        failure.is_none()
+    }
+
+    /// How long a caller waits for a leader, and for progress in applying the log.
+    pub(super) fn stall_limit(&self) -> Duration {
+        match self.current_probe_failure() {
+            Some(_) => self.config.leader_wait.min(WAIT_WHILE_FAILING),
+            None => self.config.leader_wait,
+        }
+    }
+
+    /// Why the last probe failed, unless a call has succeeded since.
+    fn current_probe_failure(&self) -> Option<UnavailableReason> {
+        let failure = *self.probe_failure.lock();
+        failure.filter(|_| !self.is_confirmed_within(FRESH_FOR))
+    }
+
+    fn is_confirmed_within(&self, limit: Duration) -> bool {
+        self.ledger.confirmed_at().is_some_and(|at| self.age(at) < limit)
+    }
+}
+
+/// The reason as `docs/errors.md` names it; empty for a healthy node.
+pub(crate) fn reason_word(health: Result<(), UnavailableReason>) -> &'static str {
+    health.err().map_or("", |why| why.kind().word())
+}
