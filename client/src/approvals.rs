@@ -21,7 +21,7 @@ impl Client {
     /// Approves a request with a custodian's signature.
     pub async fn approve_request(&self, ask: v1::ApproveRequestRequest) -> Result<v1::ApproveRequestResponse, Error> {
         let send = |channel, ask| async move { ApprovalsClient::new(channel).approve_request(ask).await };
-        self.call(Repeat::Always, ask, send).await
+        self.call(Repeat::InTurn, ask, send).await
     }
 
     /// Withdraws a request that is waiting.

@@ -6,7 +6,7 @@ use crate::confirmation::{Signer, Unconfirmed};
 use crate::dated::Dated;
 use crate::error::{Attempt, Error, Why};
 use crate::renewal::Renewed;
-use crate::retry_state::{Next, RetryState};
+use crate::retry_state::RetryState;
 use crate::shared_stream::SharedStream;
 use bytes::Bytes;
 use claviger_proto::v1::{
@@ -61,8 +61,10 @@ struct Shared {
 /// Whether a call may be sent twice.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repeat {
-    /// A read, or a change with a request id.
+    /// A read, or a change with a request id. Two nodes may have it at once.
     Always,
+    /// Only after the previous attempt has ended: the call is slow by nature, or two nodes would each begin something.
+    InTurn,
     /// Only if it is certain that no node has done anything.
     Unsent,
 }
@@ -128,11 +130,28 @@ impl Client {
     /// single node.
     pub fn each(&self) -> Vec<(Endpoint, Client)> {
         let one = |i: usize| (self.shared.lines[i].endpoint.clone(), Client { only: Some(i), ..self.clone() });
-        self.only.map_or(0..self.shared.lines.len(), |index| index..index + 1).map(one).collect()
+        self.indexes().map(one).collect()
     }
 
-    /// Sends `ask` with `send` to one node after another, until one answers, no node can answer, or the deadline has
-    /// passed.
+    /// The nodes that this client may ask.
+    pub(crate) fn indexes(&self) -> Range<usize> {
+        self.only.map_or(0..self.shared.lines.len(), |index| index..index + 1)
+    }
+
+    pub(crate) fn line(&self, index: usize) -> &Line {
+        &self.shared.lines[index]
+    }
+
+    pub(crate) fn is_far(&self, index: usize) -> bool {
+        index >= self.shared.near
+    }
+
+    /// The node that the next call asks first.
+    pub(crate) fn preferred(&self) -> usize {
+        self.shared.preferred.load(Ordering::Relaxed)
+    }
+
+    /// Sends `ask` with `send` until a node answers, no node can answer, or the deadline has passed.
     pub(crate) async fn call<Ask, Answer, Send, Sent>(
         &self,
         repeat: Repeat,
@@ -164,25 +183,18 @@ impl Client {
     {
         let choices = self.choices();
         let first = choices[0];
-        let mut retry = RetryState::begin(choices, deadline, repeat);
-        loop {
-            let (index, limit) = match retry.next().await {
-                Next::Ask { index, limit } => (index, limit),
-                Next::GiveUp(error) => {
+        match self.race_attempts(RetryState::begin(choices, deadline, repeat), repeat, &ask, &send).await {
+            Ok((index, answer)) => Ok(self.note(first, index, answer)),
+            Err(error) => {
+                if matches!(error, Error::Unavailable { .. }) {
                     self.change_region(first);
-                    return Err(self.explained(error));
                 }
-            };
-            match self.attempt(index, limit, repeat, &ask, &send).await {
-                Ok(answer) => return Ok(self.note(first, index, answer)),
-                Err(attempt) => {
-                    self.pass_over(index, &attempt);
-                    retry.record_outcome(&self.shared.lines[index].endpoint, attempt)?;
-                }
+                Err(self.explained(error))
             }
         }
     }
 
+    /// Asks one node once.
     pub(crate) async fn attempt<Ask, Answer, Send, Sent>(
         &self,
         index: usize,
@@ -196,12 +208,31 @@ impl Client {
         Send: Fn(Channel, Request<Ask>) -> Sent,
         Sent: Future<Output = Result<Response<Answer>, Status>>,
     {
-        let line = &self.shared.lines[index];
-        let connection = self.connection(line, limit, repeat).await?;
+        let connection = self.connect(index, limit, repeat).await?;
+        self.send_on(index, connection, limit, ask, send).await
+    }
+
+    pub(crate) async fn send_on<Ask, Answer, Send, Sent>(
+        &self,
+        index: usize,
+        connection: Borrowed,
+        limit: Duration,
+        ask: &Ask,
+        send: &Send,
+    ) -> Result<Answer, Attempt>
+    where
+        Ask: Clone,
+        Send: Fn(Channel, Request<Ask>) -> Sent,
+        Sent: Future<Output = Result<Response<Answer>, Status>>,
+    {
+        let (line, sent) = (self.line(index), Instant::now());
         let mut request = Request::new(ask.clone());
         request.set_timeout(limit + Duration::from_millis(GRACE_MS));
         let outcome = match timeout(limit, send(connection.channel.clone(), request)).await {
-            Ok(Ok(response)) => return Ok(response.into_inner()),
+            Ok(Ok(response)) => {
+                line.record_answer(sent);
+                return Ok(response.into_inner());
+            }
             Ok(Err(status)) => Attempt::of(&status),
             Err(_) => Attempt::late(),
         };
@@ -216,10 +247,10 @@ impl Client {
     }
 
     /// A call that must not be sent twice gets a new connection: a kept one may be dead without our knowledge.
-    async fn connection(&self, line: &Line, limit: Duration, repeat: Repeat) -> Result<Borrowed, Attempt> {
-        let limit = limit.min(self.shared.connect);
+    pub(crate) async fn connect(&self, index: usize, limit: Duration, repeat: Repeat) -> Result<Borrowed, Attempt> {
+        let (line, limit) = (self.line(index), limit.min(self.shared.connect));
         let opened = match repeat {
-            Repeat::Always => line.open(&self.shared.tls, self.shared.connect, limit).await,
+            Repeat::Always | Repeat::InTurn => line.open(&self.shared.tls, self.shared.connect, limit).await,
             Repeat::Unsent => line.open_new(&self.shared.tls, limit).await,
         };
         opened.map_err(|failure| Attempt::unconnected(&failure))
@@ -240,10 +271,11 @@ impl Client {
     /// Records the revision of an answer, and the node that gave it if another one was asked first.
     fn note<Answer: Dated>(&self, first: usize, index: usize, answer: Answer) -> Answer {
         self.saw(answer.revision());
-        if index != first || self.only.is_some() {
+        // That a far node answers a call for it alone does not show that the near ones are silent.
+        if index != first || (self.only.is_some() && !self.is_far(index)) {
             self.shared.preferred.store(index, Ordering::Relaxed);
         }
-        if index >= self.shared.near && self.only.is_none() {
+        if self.is_far(index) && self.only.is_none() {
             self.look_near();
         }
         answer
@@ -270,12 +302,10 @@ impl Client {
     }
 
     /// Lets the next call begin with another node, even if no node answers this one.
-    fn pass_over(&self, index: usize, attempt: &Attempt) {
-        if attempt.broke_the_connection() {
-            let ours = self.region(index);
-            let next = if index + 1 == ours.end { ours.start } else { index + 1 };
-            let _ = self.shared.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
-        }
+    pub(crate) fn pass_over(&self, index: usize) {
+        let ours = self.region(index);
+        let next = if index + 1 == ours.end { ours.start } else { index + 1 };
+        let _ = self.shared.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// After a call without any answer, the next one begins with the other region, which this call may have had no time
@@ -345,9 +375,12 @@ impl Client {
     }
 }
 
-/// Whether the node that sent this status is open and reaches a majority of the voters. Otherwise it cannot answer
-/// calls that use a key.
+/// Whether the node that sent this status can answer calls that use a key. A node before 0.3.0 does not say so: it must be open,
+/// and reach a majority of the voters.
 fn can_answer(status: &GetClusterStatusResponse) -> bool {
+    if let Some(serving) = status.nodes.iter().find(|node| node.node == status.node).and_then(|node| node.serving) {
+        return serving;
+    }
     let is_open = status.nodes.iter().any(|node| node.node == status.node && node.state() == SealState::Open);
     let voters = || status.nodes.iter().filter(|node| node.votes);
     let unreachable = voters().filter(|node| !node.reachable).count();

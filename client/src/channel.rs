@@ -7,7 +7,8 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, future, io, time::Duration};
-use tokio::{net::TcpStream, sync::watch, time::timeout};
+use tokio::time::{Instant, timeout};
+use tokio::{net::TcpStream, sync::watch};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::Channel;
 use tower::service_fn;
@@ -17,6 +18,9 @@ const SERVER_NAME: &str = "claviger.invalid";
 /// How often an idle connection is probed, and how long the answer may take, in milliseconds.
 const KEEP_ALIVE_MS: u64 = 10_000;
 const KEEP_ALIVE_ANSWER_MS: u64 = 5_000;
+/// A node counts as silent after twice the time of its last answer, within these bounds. So a long link does not count as silence.
+const SILENCE_MIN: Duration = Duration::from_millis(300);
+const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// Why there is no connection to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +51,10 @@ pub(crate) struct Line {
     /// The newest attempt to connect, under way or done. Calls that arrive meanwhile wait for the same attempt, each
     /// for its own time at most.
     newest: Mutex<Option<watch::Receiver<Option<Dialled>>>>,
+    /// Since when all attempts to connect have got no reply. None while there is a connection.
+    dialling_since: Arc<Mutex<Option<Instant>>>,
+    /// When the node last answered a call, and how long that call took.
+    last_answer: Mutex<Option<(Instant, Duration)>>,
 }
 
 type Dialled = Result<Borrowed, ConnectFailed>;
@@ -62,7 +70,23 @@ pub(crate) struct Borrowed {
 
 impl Line {
     pub(crate) fn new(endpoint: Endpoint) -> Self {
-        Line { endpoint, newest: Mutex::new(None) }
+        Line { endpoint, newest: Mutex::new(None), dialling_since: Arc::default(), last_answer: Mutex::new(None) }
+    }
+
+    /// Records that a request, which left at `sent`, was answered just now.
+    pub(crate) fn record_answer(&self, sent: Instant) {
+        let now = Instant::now();
+        *lock(&self.last_answer) = Some((now, now - sent));
+    }
+
+    /// When the node counts as silent for a request that left at `sent`, unless it answers any call before. `factor` stretches the wait.
+    pub(crate) fn silent_at(&self, sent: Instant, factor: u32) -> Instant {
+        let (answered, took) = lock(&self.last_answer).unwrap_or((sent, Duration::ZERO));
+        sent.max(answered) + (2 * took).clamp(SILENCE_MIN, SILENCE_MAX) * factor
+    }
+
+    pub(crate) fn dialling_since(&self) -> Option<Instant> {
+        *lock(&self.dialling_since)
     }
 
     /// The current connection, or a new one. Connecting may take `connect`, but this caller waits for `limit` at most.
@@ -85,7 +109,7 @@ impl Line {
 
     /// Forgets a broken connection, unless it was replaced already.
     pub(crate) fn discard(&self, broken: &Borrowed) {
-        let mut newest = self.newest();
+        let mut newest = lock(&self.newest);
         let is_it = |line: &Borrowed| line.number == broken.number;
         if newest.as_ref().is_some_and(|dialled| matches!(&*dialled.borrow(), Some(Ok(line)) if is_it(line))) {
             *newest = None;
@@ -95,23 +119,28 @@ impl Line {
     /// The newest attempt to connect, and whether another call has started it. Starts a new one if there is none or if
     /// the last one failed.
     fn dialled(&self, tls: &Arc<Renewed>, connect: Duration) -> (bool, watch::Receiver<Option<Dialled>>) {
-        let mut newest = self.newest();
+        let mut newest = lock(&self.newest);
         if let Some(dialled) = newest.as_ref().filter(|dialled| !is_in_vain(dialled)) {
             return (true, dialled.clone());
         }
         let (sender, receiver) = watch::channel(None);
         let (endpoint, tls) = (self.endpoint.clone(), tls.clone());
+        let dialling_since = self.dialling_since.clone();
+        lock(&dialling_since).get_or_insert_with(Instant::now);
         tokio::spawn(async move {
             let came = timeout(connect, dial(&endpoint, tls)).await.unwrap_or(Err(ConnectFailed::Late));
+            if !matches!(came, Err(ConnectFailed::Late)) {
+                *lock(&dialling_since) = None;
+            }
             sender.send_replace(Some(came));
         });
         *newest = Some(receiver.clone());
         (false, receiver)
     }
+}
 
-    fn newest(&self) -> MutexGuard<'_, Option<watch::Receiver<Option<Dialled>>>> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn outcome(mut dialled: watch::Receiver<Option<Dialled>>) -> Dialled {

@@ -5,8 +5,6 @@ use crate::error::Error;
 use bytes::Bytes;
 use claviger_proto::v1::{self, cluster_client::ClusterClient};
 use std::time::Duration;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
 
 /// Longest wait for the other nodes after the first one has answered.
 const OTHERS_WAIT: Duration = Duration::from_millis(500);
@@ -31,26 +29,17 @@ impl Client {
     /// client may ask, because a node that was just removed does not know it yet, and a node that lags shows an old
     /// state. After the first answer, the others have half a second.
     pub async fn newest_cluster_status(&self) -> Result<v1::GetClusterStatusResponse, Error> {
-        let mut asked = JoinSet::new();
-        for (_, node) in self.each() {
-            asked.spawn(async move { node.cluster_status().await });
-        }
-        let (mut newest, mut until) = (Err(Error::Broken { message: "no node was asked".into() }), None);
-        loop {
-            let answer = match until {
-                None => asked.join_next().await,
-                Some(until) => timeout_at(until, asked.join_next()).await.ok().flatten(),
+        let mut newest = Err(Error::Broken { message: "no node was asked".into() });
+        for (_, answer) in self.ask_each(OTHERS_WAIT, |node| async move { node.cluster_status().await }).await {
+            newest = match (newest, answer) {
+                (Ok(known), Ok(status)) => Ok(std::cmp::max_by_key(known, status, age)),
+                (Ok(known), Err(_)) => Ok(known),
+                // A refusal says more than a node that cannot be reached.
+                (Err(denied @ Error::Denied { .. }), Err(_)) => Err(denied),
+                (Err(_), answer) => answer,
             };
-            match answer {
-                None => return newest,
-                Some(Ok(Ok(status))) => {
-                    until.get_or_insert_with(|| Instant::now() + OTHERS_WAIT);
-                    newest = Ok(newest.ok().into_iter().chain([status]).max_by_key(age).unwrap_or_default());
-                }
-                Some(Ok(Err(why))) if newest.is_err() => newest = Err(why),
-                Some(_) => {}
-            }
         }
+        newest
     }
 
     /// Asks a node to hand over its leadership to the follower with the longest log. Fails with `FailedPrecondition` if
@@ -73,7 +62,7 @@ impl Client {
         good_for_seconds: u32,
     ) -> Result<v1::CreateJoinTicketResponse, Error> {
         let ask = v1::CreateJoinTicketRequest { node, good_for_seconds, request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed("Cluster/CreateJoinTicket", ask, |channel, ask| async move {
+        self.call_confirmed_with(Repeat::InTurn, "Cluster/CreateJoinTicket", ask, |channel, ask| async move {
             ClusterClient::new(channel).create_join_ticket(ask).await
         })
         .await
@@ -110,7 +99,7 @@ impl Client {
 
     async fn set_role_of_members(&self, ask: v1::SetMemberRoleRequest) -> Result<v1::SetMemberRoleResponse, Error> {
         let ask = v1::SetMemberRoleRequest { request_id: self.request_id(Bytes::new()), ..ask };
-        self.call_confirmed("Cluster/SetMemberRole", ask, |channel, ask| async move {
+        self.call_confirmed_with(Repeat::InTurn, "Cluster/SetMemberRole", ask, |channel, ask| async move {
             ClusterClient::new(channel).set_member_role(ask).await
         })
         .await
@@ -120,7 +109,7 @@ impl Client {
     /// third of the client's deadline to answer, so that third must be longer.
     pub async fn retire_member(&self, node: u64) -> Result<v1::RetireMemberResponse, Error> {
         let ask = v1::RetireMemberRequest { node, request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed("Cluster/RetireMember", ask, |channel, ask| async move {
+        self.call_confirmed_with(Repeat::InTurn, "Cluster/RetireMember", ask, |channel, ask| async move {
             ClusterClient::new(channel).retire_member(ask).await
         })
         .await

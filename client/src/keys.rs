@@ -11,8 +11,9 @@ impl Client {
     /// seconds for an RSA key: give the client a longer deadline for that.
     pub async fn create_key(&self, mut ask: v1::CreateKeyRequest) -> Result<v1::CreateKeyResponse, Error> {
         ask.request_id = self.request_id(ask.request_id);
-        self.call(Repeat::Always, ask, |channel, ask| async move { KeysClient::new(channel).create_key(ask).await })
-            .await
+        // An RSA key takes seconds, which a second node would spend as well.
+        let repeat = if ask.algorithm().as_str_name().contains("RSA") { Repeat::InTurn } else { Repeat::Always };
+        self.call(repeat, ask, |channel, ask| async move { KeysClient::new(channel).create_key(ask).await }).await
     }
 
     /// One key, without its material.

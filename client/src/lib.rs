@@ -40,6 +40,8 @@ mod crypto;
 mod dated;
 mod details;
 mod error;
+mod fan_out;
+mod hedging;
 mod keys;
 mod objects;
 mod own_certificate;

@@ -4,7 +4,7 @@ use crate::call::{Repeat, draw};
 use crate::config::Endpoint;
 use crate::error::{Attempt, Error, Tried, Why};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// First and longest pause between two rounds through all nodes, in milliseconds.
 const PAUSE_MS: u64 = 20;
@@ -19,8 +19,10 @@ const TRIED_MAX: usize = 16;
 
 /// The next step.
 pub(crate) enum Next {
-    /// Ask this node, and wait this long.
-    Ask { index: usize, limit: Duration },
+    /// Ask the node with this index.
+    Ask(usize),
+    /// Wait until an attempt ends, or until this time.
+    Wait(Option<Instant>),
     /// No node can answer.
     GiveUp(Error),
 }
@@ -28,6 +30,10 @@ pub(crate) enum Next {
 pub(crate) struct RetryState {
     choices: Vec<usize>,
     step: usize,
+    /// Nodes whose attempts have not ended yet.
+    under_way: Vec<usize>,
+    /// The end of the pause before this round.
+    paused_until: Option<Instant>,
     ends: Instant,
     whole: Duration,
     repeat: Repeat,
@@ -50,6 +56,8 @@ impl RetryState {
         RetryState {
             choices,
             step: 0,
+            under_way: Vec::new(),
+            paused_until: None,
             ends,
             whole,
             repeat,
@@ -62,23 +70,34 @@ impl RetryState {
         }
     }
 
-    /// The next step. After a round without an answer this waits a little. It gives up if waiting is useless, because
-    /// every node was sealed, not initialized or unreachable.
-    pub(crate) async fn next(&mut self) -> Next {
-        if self.step == self.choices.len() {
-            if !self.hope || self.has_no_quorum() {
-                return self.give_up();
-            }
-            self.pause().await;
+    /// The next step. After a round without an answer there is a pause. The call fails if waiting is useless, because every node was
+    /// sealed, not initialized or unreachable; but never while an attempt is under way.
+    pub(crate) fn next(&mut self) -> Next {
+        let now = Instant::now();
+        let is_useless = self.peek().is_none() && (!self.hope || self.has_no_quorum());
+        if is_useless || self.ends <= now {
+            return if self.under_way.is_empty() { self.give_up() } else { Next::Wait(None) };
+        }
+        if self.peek().is_none() {
+            self.paused_until = Some(self.ends.min(now + self.draw_pause()));
             (self.step, self.hope) = (0, false);
         }
-        let left = self.ends.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            return self.give_up();
+        if self.paused_until.is_some_and(|until| now < until) {
+            return Next::Wait(self.paused_until);
         }
-        let index = self.choices[self.step];
-        self.step += 1;
-        Next::Ask { index, limit: self.limit(left) }
+        while let Some(&index) = self.choices.get(self.step) {
+            self.step += 1;
+            if !self.under_way.contains(&index) {
+                self.under_way.push(index);
+                return Next::Ask(index);
+            }
+        }
+        Next::Wait(None)
+    }
+
+    /// The next node of this round that has no attempt under way.
+    pub(crate) fn peek(&self) -> Option<usize> {
+        self.choices[self.step..].iter().copied().find(|index| !self.under_way.contains(index))
     }
 
     /// True if nodes have reported a missing quorum for some seconds.
@@ -87,7 +106,8 @@ impl RetryState {
     }
 
     /// Records the outcome of an attempt. Returns the error if it is final.
-    pub(crate) fn record_outcome(&mut self, endpoint: &Endpoint, attempt: Attempt) -> Result<(), Error> {
+    pub(crate) fn record_outcome(&mut self, index: usize, endpoint: &Endpoint, attempt: Attempt) -> Result<(), Error> {
+        self.under_way.retain(|other| *other != index);
         let (why, message, sent, broken) = match attempt {
             Attempt::Final(error) => return Err(error),
             Attempt::Behind(error) => {
@@ -112,7 +132,8 @@ impl RetryState {
     }
 
     /// Limits the time for one node, so that a hanging one leaves time for the others.
-    fn limit(&self, left: Duration) -> Duration {
+    pub(crate) fn limit(&self) -> Duration {
+        let left = self.ends.saturating_duration_since(Instant::now());
         if self.repeat == Repeat::Unsent || self.choices.len() == 1 {
             return left;
         }
@@ -120,13 +141,11 @@ impl RetryState {
         left.min(least.max(self.whole / 3))
     }
 
-    /// Waits for a random time between half of the pause and all of it, so that clients that failed together do not
-    /// retry together.
-    async fn pause(&mut self) {
+    /// A random time between half of the pause and all of it, so that clients that failed together do not retry together.
+    fn draw_pause(&mut self) -> Duration {
         let half = Duration::from_millis(self.pause_ms) / 2;
-        let left = self.ends.saturating_duration_since(Instant::now());
-        sleep((half + half * u32::from(draw::<1>()[0]) / 255).min(left)).await;
         self.pause_ms = (self.pause_ms * 2).min(PAUSE_MS_MAX);
+        half + half * u32::from(draw::<1>()[0]) / 255
     }
 
     fn note(&mut self, endpoint: &Endpoint, why: Why, message: &str) {
@@ -174,10 +193,15 @@ mod tests {
         let endpoint = "127.0.0.1:1".parse().unwrap();
         let mut retry = RetryState::begin(vec![0], Duration::from_secs(3_600), Repeat::Always);
         for why in [Why::NoQuorum, Why::Leaving] {
-            assert!(matches!(retry.next().await, Next::Ask { .. }));
-            retry.record_outcome(&endpoint, record_outcome(why)).unwrap();
+            let mut next = retry.next();
+            if let Next::Wait(Some(until)) = next {
+                tokio::time::sleep_until(until).await;
+                next = retry.next();
+            }
+            assert!(matches!(next, Next::Ask(0)));
+            retry.record_outcome(0, &endpoint, record_outcome(why)).unwrap();
         }
-        let Next::GiveUp(Error::Unavailable { why, tried, .. }) = retry.next().await else { panic!("it goes on") };
+        let Next::GiveUp(Error::Unavailable { why, tried, .. }) = retry.next() else { panic!("it goes on") };
         assert_eq!((why, tried.len()), (Why::Leaving, 2));
     }
 
@@ -187,7 +211,7 @@ mod tests {
             let mut retry = RetryState::begin(vec![0, 1], Duration::from_secs(5), Repeat::Unsent);
             let endpoint = "127.0.0.1:1".parse().unwrap();
             retry
-                .record_outcome(&endpoint, Attempt::Elsewhere { why, message: String::new(), sent: true, broken })
+                .record_outcome(0, &endpoint, Attempt::Elsewhere { why, message: String::new(), sent: true, broken })
                 .is_ok()
         };
         assert!([Why::Sealed, Why::NotFounded, Why::Leaving].into_iter().all(|why| goes_on(why, false)));

@@ -40,7 +40,7 @@ impl Client {
     /// Begins an unseal ceremony, or returns the one that is running.
     pub async fn begin_unseal(&self) -> Result<v1::BeginUnsealResponse, Error> {
         let ask = v1::BeginUnsealRequest {};
-        self.call(Repeat::Always, ask, |channel, ask| async move { seal(channel).begin_unseal(ask).await }).await
+        self.call(Repeat::InTurn, ask, |channel, ask| async move { seal(channel).begin_unseal(ask).await }).await
     }
 
     /// The progress of a ceremony.
@@ -79,7 +79,7 @@ impl Client {
     }
 
     async fn begin_recovery_as(&self, ask: v1::BeginRecoveryRequest) -> Result<v1::BeginRecoveryResponse, Error> {
-        self.call(Repeat::Always, ask, |channel, ask| async move { seal(channel).begin_recovery(ask).await }).await
+        self.call(Repeat::InTurn, ask, |channel, ask| async move { seal(channel).begin_recovery(ask).await }).await
     }
 
     /// The recovery grant that the node requests, for the custodians who must sign it.
@@ -100,14 +100,19 @@ impl Client {
     /// Replaces the root key. This needs no custodians, and the nodes go on serving.
     pub async fn rotate_root(&self) -> Result<v1::RotateRootResponse, Error> {
         let ask = v1::RotateRootRequest { request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed("Seal/RotateRoot", ask, |channel, ask| async move { seal(channel).rotate_root(ask).await })
-            .await
+        self.call_confirmed_with(Repeat::InTurn, "Seal/RotateRoot", ask, |channel, ask| async move {
+            seal(channel).rotate_root(ask).await
+        })
+        .await
     }
 
     /// Adds a key slot for the HSM of this node. Ask only this node, see [`Client::each`].
     pub async fn add_slot(&self, node: u64) -> Result<v1::AddSlotResponse, Error> {
         let ask = v1::AddSlotRequest { node, request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed("Seal/AddSlot", ask, |channel, ask| async move { seal(channel).add_slot(ask).await }).await
+        self.call_confirmed_with(Repeat::InTurn, "Seal/AddSlot", ask, |channel, ask| async move {
+            seal(channel).add_slot(ask).await
+        })
+        .await
     }
 
     /// All key slots of the root key.
@@ -119,30 +124,28 @@ impl Client {
     /// Removes a key slot of this node's HSM, and replaces the root key in the remaining slots.
     pub async fn remove_slot(&self, slot: u32, node: u64) -> Result<v1::RemoveSlotResponse, Error> {
         let ask = v1::RemoveSlotRequest { slot, node, request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed("Seal/RemoveSlot", ask, |channel, ask| async move { seal(channel).remove_slot(ask).await })
-            .await
+        self.call_confirmed_with(Repeat::InTurn, "Seal/RemoveSlot", ask, |channel, ask| async move {
+            seal(channel).remove_slot(ask).await
+        })
+        .await
     }
 
     /// Sets whether custodians and an HSM are both needed to open the cluster, or either of them.
     pub async fn require_slots(&self, both: bool) -> Result<v1::RequireSlotsResponse, Error> {
         let required = if both { v1::SlotsRequired::Both } else { v1::SlotsRequired::Either };
         let ask = v1::RequireSlotsRequest { required: required.into(), request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed(
-            "Seal/RequireSlots",
-            ask,
-            |channel, ask| async move { seal(channel).require_slots(ask).await },
-        )
+        self.call_confirmed_with(Repeat::InTurn, "Seal/RequireSlots", ask, |channel, ask| async move {
+            seal(channel).require_slots(ask).await
+        })
         .await
     }
 
     /// Begins a new barrier term, under which new records are sealed.
     pub async fn rotate_barrier(&self) -> Result<v1::RotateBarrierResponse, Error> {
         let ask = v1::RotateBarrierRequest { request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed(
-            "Seal/RotateBarrier",
-            ask,
-            |channel, ask| async move { seal(channel).rotate_barrier(ask).await },
-        )
+        self.call_confirmed_with(Repeat::InTurn, "Seal/RotateBarrier", ask, |channel, ask| async move {
+            seal(channel).rotate_barrier(ask).await
+        })
         .await
     }
 
@@ -160,7 +163,7 @@ impl Client {
 
     /// Proves that a custodian has their share.
     pub async fn prove_share(&self, ask: v1::ProveShareRequest) -> Result<v1::ProveShareResponse, Error> {
-        self.call(Repeat::Always, ask, |channel, ask| async move { seal(channel).prove_share(ask).await }).await
+        self.call(Repeat::InTurn, ask, |channel, ask| async move { seal(channel).prove_share(ask).await }).await
     }
 
     /// Deals new shares. *Once*: a second deal would make the shares in the first answer worthless.
@@ -181,7 +184,7 @@ impl Client {
         ask: v1::ConsentToResharingRequest,
     ) -> Result<v1::ConsentToResharingResponse, Error> {
         let send = |channel, ask| async move { seal(channel).consent_to_resharing(ask).await };
-        self.call(Repeat::Always, ask, send).await
+        self.call(Repeat::InTurn, ask, send).await
     }
 
     /// Replaces the old shares with the new ones, although the holders in `unproven` cannot prove theirs: for a cluster
@@ -207,6 +210,6 @@ impl Client {
     /// no harm.
     pub async fn seal_all(&self) -> Result<v1::SealAllResponse, Error> {
         let ask = v1::SealAllRequest {};
-        self.call(Repeat::Always, ask, |channel, ask| async move { seal(channel).seal_all(ask).await }).await
+        self.call(Repeat::InTurn, ask, |channel, ask| async move { seal(channel).seal_all(ask).await }).await
     }
 }

@@ -1,9 +1,9 @@
 //! One `Pipeline` stream that the calls of a client share while many are under way.
 //!
 //! A call that uses a key goes on this stream if [`STREAM_CALLS_MIN`] or more such calls are under way in its client.
-//! If the stream is not open, it is opened in the background, and no call waits for that. A call that has no answer
-//! from the stream after a third of its time is sent as a call of its own in the remaining time. So is one that another
-//! node may answer. So no call fails because of the stream, and a node that does not know `Pipeline` simply gets single
+//! If the stream is not open, it is opened in the background, and no call waits for that. A call is sent as a call of its
+//! own if the stream's node falls silent, if it has no answer after a third of its time, or if another node may answer
+//! it. So no call fails because of the stream, and a node that does not know `Pipeline` simply gets single
 //! calls.
 
 use crate::call::{Client, Repeat};
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
 /// Calls under way in one client from which on they share a stream. With fewer, a stream saves nothing.
@@ -53,6 +53,8 @@ enum State {
 
 /// The callers' side of an open stream. The sending half closes when the last caller drops it.
 struct OpenStream {
+    /// The index of its node.
+    index: usize,
     frames: mpsc::Sender<v1::PipelineRequest>,
     waiting: Arc<Waiting>,
 }
@@ -105,23 +107,43 @@ impl Client {
     /// The answer from the shared stream. None if it is not final.
     async fn on_shared_stream<I: Item>(&self, ask: &I) -> Option<Result<I::Answer, Error>> {
         let open_stream = self.open_stream()?;
-        let asked = timeout(self.deadline() / 3, open_stream.ask(ask.clone().framed())).await;
-        let answer = match asked {
-            Ok(Some(Outcome::Error(item))) => match Attempt::of_item(&item) {
+        let sent = Instant::now();
+        let answer = match self.ask_until_silent(&open_stream, ask.clone().framed(), sent).await {
+            Some(Outcome::Error(item)) => match Attempt::of_item(&item) {
                 // This node may never have had a revision that the client has seen. A call of its own finds that out.
                 Attempt::Final(Error::Refused { reason, .. }) if reason == BAD_REQUEST => return None,
                 Attempt::Final(error) => Some(Err(error)),
                 Attempt::Behind(_) | Attempt::Elsewhere { .. } => None,
             },
-            Ok(Some(outcome)) => I::unframed(outcome).map(Ok),
-            Ok(None) | Err(_) => None,
+            Some(outcome) => I::unframed(outcome).map(Ok),
+            None => None,
         };
         match &answer {
-            Some(Ok(answer)) => self.saw(answer.revision()),
+            Some(Ok(answer)) => {
+                self.line(open_stream.index).record_answer(sent);
+                self.saw(answer.revision());
+            }
             Some(Err(_)) => {}
             None => self.shared_stream().leave(&open_stream),
         }
         answer
+    }
+
+    /// None if the stream has ended, if a third of the deadline has passed, or if its node is silent and there is another one.
+    async fn ask_until_silent(&self, stream: &OpenStream, ask: Ask, sent: Instant) -> Option<Outcome> {
+        let ends = sent + self.deadline() / 3;
+        let mut outcome = std::pin::pin!(stream.ask(ask));
+        loop {
+            let has_others = self.indexes().len() > 1;
+            let until = if has_others { ends.min(self.line(stream.index).silent_at(sent, 1)) } else { ends };
+            if until <= Instant::now() {
+                self.pass_over(stream.index);
+                return None;
+            }
+            if let Ok(outcome) = timeout_at(until, &mut outcome).await {
+                return outcome;
+            }
+        }
     }
 
     /// The shared stream, if it is open. If it is closed and its pause is over, opens it in the background.
@@ -129,7 +151,9 @@ impl Client {
         let now = Instant::now();
         let mut state = self.shared_stream().state();
         match &*state {
-            State::Open(open_stream) if !open_stream.waiting.has_ended() => return Some(open_stream.clone()),
+            State::Open(open_stream) if !open_stream.waiting.has_ended() && open_stream.index == self.preferred() => {
+                return Some(open_stream.clone());
+            }
             State::Open(_) => *state = closed_for(PAUSE_MS),
             State::ClosedUntil(then) if now < *then => {}
             State::ClosedUntil(_) => {
@@ -142,10 +166,10 @@ impl Client {
 
     /// Opens it to the node that answered last.
     async fn open_shared_stream(self) {
-        let Some(index) = self.choices().first().copied() else { return };
+        let index = self.preferred();
         let opened = self.attempt(index, self.deadline(), Repeat::Always, &(), &open).await;
         *self.shared_stream().state() = match opened {
-            Ok(Ends(frames, answers)) => State::Open(OpenStream::begin(frames, answers)),
+            Ok(Ends(frames, answers)) => State::Open(OpenStream::begin(index, frames, answers)),
             Err(Attempt::Final(_)) => closed_for(REFUSED_PAUSE_MS),
             Err(Attempt::Behind(_) | Attempt::Elsewhere { .. }) => closed_for(PAUSE_MS),
         };
@@ -187,10 +211,14 @@ impl Drop for UnderWay<'_> {
 }
 
 impl OpenStream {
-    fn begin(frames: mpsc::Sender<v1::PipelineRequest>, answers: Streaming<v1::PipelineResponse>) -> Arc<Self> {
+    fn begin(
+        index: usize,
+        frames: mpsc::Sender<v1::PipelineRequest>,
+        answers: Streaming<v1::PipelineResponse>,
+    ) -> Arc<Self> {
         let waiting = Arc::new(Waiting { places: Semaphore::new(STREAM_CALLS_MAX), calls: Mutex::default() });
         tokio::spawn(Listening(waiting.clone()).listen(answers));
-        Arc::new(OpenStream { frames, waiting })
+        Arc::new(OpenStream { index, frames, waiting })
     }
 
     /// None if the stream ended before the answer came.

@@ -1,0 +1,61 @@
+//! Asks every node at once, without waiting long for silent ones.
+
+use crate::call::Client;
+use crate::channel::ConnectFailed;
+use crate::config::Endpoint;
+use crate::error::{Attempt, Error};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::future::Future;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// A node that has accepted no connection for this long is not awaited. It allows for one lost packet, which TCP repeats after 1 s.
+const DIAL_WAIT: Duration = Duration::from_millis(1_500);
+
+impl Client {
+    /// Calls `ask` with each client of [`Client::each`], all at once, and returns the outcomes in that order.
+    ///
+    /// After the first answer, the other nodes have `others_wait`. A node is not awaited at all once this client has tried to connect to it
+    /// for 1.5 s, so a series of such calls waits only once for a lost node.
+    pub async fn ask_each<T, Asked>(
+        &self,
+        others_wait: Duration,
+        ask: impl Fn(Client) -> Asked,
+    ) -> Vec<(Endpoint, Result<T, Error>)>
+    where
+        Asked: Future<Output = Result<T, Error>>,
+    {
+        let (mut asked, mut outcomes) = (FuturesUnordered::new(), Vec::new());
+        for (index, (_, node)) in self.indexes().zip(self.each()) {
+            let (place, answer) = (outcomes.len(), ask(node));
+            asked.push(async move { (place, answer.await) });
+            outcomes.push((self.line(index), None));
+        }
+        let mut ends: Option<Instant> = None;
+        while !asked.is_empty() {
+            let until = ends.and_then(|ends| {
+                let awaited = outcomes.iter().filter(|(_, outcome)| outcome.is_none());
+                awaited.map(|(line, _)| line.dialling_since().map_or(ends, |since| ends.min(since + DIAL_WAIT))).max()
+            });
+            let came = match until {
+                None => asked.next().await,
+                Some(until) if until <= Instant::now() => break,
+                // A node may have connected meanwhile, so the time is computed again.
+                Some(until) => timeout_at(until, asked.next()).await.ok().flatten(),
+            };
+            let Some((place, outcome)) = came else { continue };
+            if outcome.is_ok() && ends.is_none() {
+                ends = Some(Instant::now() + others_wait.min(self.deadline()));
+            }
+            outcomes[place].1 = Some(outcome);
+        }
+        let finished = outcomes.into_iter().map(|(line, outcome)| {
+            let late = || match line.dialling_since() {
+                Some(_) => Attempt::unconnected(&ConnectFailed::Late).end(),
+                None => Attempt::late().end(),
+            };
+            (line.endpoint.clone(), outcome.unwrap_or_else(|| Err(late())))
+        });
+        finished.collect()
+    }
+}

@@ -1,0 +1,106 @@
+//! Runs the attempts of one logical call. If a node is silent, the next one is asked beside it, and the first answer counts.
+//!
+//! Connecting and sending are raced separately. A connection costs a node no audit record and changes nothing, so every call races
+//! them. A request is sent a second time (hedged) only if that is safe, and only while its node answers no other call of this client
+//! either: a busy node keeps answering some, so overload does not multiply the load.
+
+use crate::call::{Client, Repeat};
+use crate::error::Error;
+use crate::retry_state::{Next, RetryState};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::collections::VecDeque;
+use std::future::Future;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+use tonic::{Request, Response, Status, transport::Channel};
+
+/// Time that the first node has to accept a connection before the next one is dialled too.
+const FIRST_DIAL: Duration = Duration::from_millis(300);
+/// The same for each further node. With five silent near nodes, a far one is dialled after 0.7 s.
+const NEXT_DIAL: Duration = Duration::from_millis(100);
+/// Least time that a near node has for a request before a far node gets it too.
+const BEFORE_FAR: Duration = Duration::from_secs(1);
+
+impl Client {
+    /// Returns the first answer, with the index of its node. Attempts that are still under way then are cancelled.
+    pub(crate) async fn race_attempts<Ask, Answer, Send, Sent>(
+        &self,
+        mut retry: RetryState,
+        repeat: Repeat,
+        ask: &Ask,
+        send: &Send,
+    ) -> Result<(usize, Answer), Error>
+    where
+        Ask: Clone,
+        Send: Fn(Channel, Request<Ask>) -> Sent,
+        Sent: Future<Output = Result<Response<Answer>, Status>>,
+    {
+        let (mut dials, mut requests) = (FuturesUnordered::new(), FuturesUnordered::new());
+        // Connections that wait for their turn, and the node and time of each request under way.
+        let (mut connected, mut sent) = (VecDeque::new(), Vec::<(usize, Instant)>::new());
+        let mut next_dial = Instant::now();
+        loop {
+            let now = Instant::now();
+            let mut wake = match sent.last() {
+                None => Some(now),
+                Some(_) if repeat != Repeat::Always => None,
+                Some(&(index, at)) => {
+                    // Each further request waits twice as long, which bounds the copies of a slow call.
+                    let doubled = 1 << (sent.len() - 1).min(8);
+                    let silent = self.line(index).silent_at(at, doubled);
+                    let goes_far = !self.is_far(index) && retry.peek().is_some_and(|next| self.is_far(next));
+                    Some(if goes_far && connected.is_empty() { silent.max(at + BEFORE_FAR) } else { silent })
+                }
+            };
+            if wake.is_some_and(|at| at <= now) {
+                if let Some((index, connection)) = connected.pop_front() {
+                    let limit = retry.limit();
+                    sent.push((index, now));
+                    requests.push(async move { (index, self.send_on(index, connection, limit, ask, send).await) });
+                    continue;
+                }
+                wake = Some(next_dial);
+                if dials.is_empty() || next_dial <= now {
+                    match retry.next() {
+                        Next::Ask(index) => {
+                            let limit = retry.limit();
+                            next_dial = now + if dials.is_empty() { FIRST_DIAL } else { NEXT_DIAL };
+                            dials.push(async move { (index, self.connect(index, limit, repeat).await) });
+                            continue;
+                        }
+                        Next::Wait(until) => wake = until,
+                        Next::GiveUp(error) => return Err(error),
+                    }
+                }
+            }
+            let (index, attempt) = tokio::select! {
+                biased;
+                Some((index, outcome)) = requests.next() => match outcome {
+                    Ok(answer) => return Ok((index, answer)),
+                    Err(attempt) => (index, attempt),
+                },
+                Some((index, outcome)) = dials.next() => match outcome {
+                    Ok(connection) => {
+                        connected.push_back((index, connection));
+                        continue;
+                    }
+                    Err(attempt) => (index, attempt),
+                },
+                () = sleep_until_some(wake) => continue,
+            };
+            sent.retain(|(other, _)| *other != index);
+            if attempt.broke_the_connection() {
+                self.pass_over(index);
+            }
+            retry.record_outcome(index, &self.line(index).endpoint, attempt)?;
+        }
+    }
+}
+
+/// Never ends without a time.
+async fn sleep_until_some(time: Option<Instant>) {
+    match time {
+        Some(time) => sleep_until(time).await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,163 @@
+//! Tests how soon a client with default settings leaves silent nodes, and that it sends no copies to healthy ones.
+
+use claviger_client::{Client, Config, Files};
+use claviger_fake_node::{HANGS, NAME, NO_ANSWER, Node, Pki, always, node};
+use futures_util::future::join_all;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+const BOUND: Duration = Duration::from_secs(2);
+
+fn connect(pki: &Pki, addresses: &str) -> Client {
+    let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
+    Client::new(&Config::new(addresses.parse().unwrap(), Files { ca: pki.ca(), cert, key })).unwrap()
+}
+
+/// A client of both nodes that has a connection to `first`, and asks it first.
+async fn connect_to_first(pki: &Pki, first: &Node, second: &Node) -> Client {
+    let client = connect(pki, &format!("{},{}", first.address, second.address));
+    client.each()[0].1.get_key(NAME).await.unwrap();
+    client
+}
+
+/// Listeners that never answer, and their addresses as a list.
+fn listen_silently(count: usize) -> (Vec<TcpListener>, String) {
+    let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+    let addresses: Vec<SocketAddr> = listeners.iter().map(|one| one.local_addr().unwrap()).collect();
+    (listeners, addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(","))
+}
+
+/// A node that stops altogether for `pause` at each call of `rpc`.
+fn slow_node(pki: &Pki, number: u64, rpc: &'static str, pause: Duration) -> Node {
+    let script = move |call: &claviger_fake_node::Heard, _| {
+        if call.rpc == rpc {
+            std::thread::sleep(pause);
+        }
+        Ok(1)
+    };
+    node(pki, number, Arc::new(script))
+}
+
+#[tokio::test]
+async fn a_new_client_reaches_the_far_region_past_five_silent_nodes() {
+    let pki = Pki::new();
+    let ((_listeners, near), far) = (listen_silently(5), node(&pki, 6, always(|| Ok(7))));
+    let addresses = format!("{near};{}", far.address);
+    timeout(BOUND, connect(&pki, &addresses).get_key(NAME)).await.unwrap().unwrap();
+    timeout(BOUND, connect(&pki, &addresses).seal_node()).await.unwrap().unwrap();
+    assert_eq!(far.calls().len(), 2);
+}
+
+#[tokio::test]
+async fn a_change_goes_to_the_next_node_under_the_same_request_id() {
+    let pki = Pki::new();
+    let (paused, open) = (slow_node(&pki, 1, "RotateKey", 2 * BOUND), node(&pki, 2, always(|| Ok(2))));
+    let client = connect_to_first(&pki, &paused, &open).await;
+    for _ in 0..2 {
+        timeout(BOUND, client.rotate_key(NAME)).await.unwrap().unwrap();
+    }
+    assert_eq!(paused.count("RotateKey"), 1, "the client stays with the node that answered");
+    assert_eq!(paused.calls()[1].request_id, open.calls()[0].request_id);
+}
+
+#[tokio::test]
+async fn a_node_without_a_leader_is_asked_again_while_the_first_one_hangs() {
+    let pki = Pki::new();
+    let paused = node(&pki, 1, Arc::new(|_, nth| Ok(if nth == 0 { 1 } else { HANGS })));
+    let electing =
+        node(&pki, 2, Arc::new(|_, nth| if nth < 3 { Err(Status::unavailable("no leader")) } else { Ok(2) }));
+    let client = connect_to_first(&pki, &paused, &electing).await;
+    timeout(BOUND, client.encrypt(NAME, b"x".to_vec(), &[])).await.unwrap().unwrap();
+    assert_eq!(paused.count("Encrypt"), 1);
+}
+
+#[tokio::test]
+async fn calls_leave_the_shared_stream_of_a_silent_node() {
+    let pki = Pki::new();
+    let pauses = Arc::new(AtomicBool::new(false));
+    let flag = pauses.clone();
+    let script = move || {
+        if flag.swap(false, Ordering::Relaxed) {
+            std::thread::sleep(2 * BOUND);
+        }
+        Ok(1)
+    };
+    let (first, second) = (node(&pki, 1, always(script)), node(&pki, 2, always(|| Ok(1))));
+    let client = connect_to_first(&pki, &first, &second).await;
+    let many = || join_all((0..32).map(|_| client.encrypt(NAME, b"x".to_vec(), &[])));
+    for _ in 0..10 {
+        many().await;
+    }
+    assert_eq!(first.count("Pipeline"), 1);
+    pauses.store(true, Ordering::Relaxed);
+    assert!(timeout(BOUND, many()).await.unwrap().iter().all(Result::is_ok));
+}
+
+#[tokio::test]
+async fn a_slow_call_is_not_copied_while_its_node_answers_others() {
+    let pki = Pki::new();
+    let [busy, other] = [1, 2].map(|number| node(&pki, number, always(|| Ok(1))));
+    let client = connect_to_first(&pki, &busy, &other).await;
+    let others = async {
+        for _ in 0..50 {
+            client.get_key(NAME).await.unwrap();
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        answer = client.encrypt(NAME, NO_ANSWER, &[]) => panic!("{answer:?}"),
+        () = others => assert_eq!(other.count("Encrypt"), 0),
+    }
+}
+
+#[tokio::test]
+async fn a_long_link_is_not_taken_for_silence_again() {
+    let pki = Pki::new();
+    let [first, second] = [1, 2].map(|number| slow_node(&pki, number, "GetKey", Duration::from_millis(450)));
+    let client = connect_to_first(&pki, &first, &second).await;
+    for _ in 0..3 {
+        client.get_key(NAME).await.unwrap();
+    }
+    assert_eq!(second.calls(), []);
+}
+
+#[tokio::test]
+async fn a_slow_near_node_does_not_lose_its_client_to_a_far_one() {
+    let pki = Pki::new();
+    let (near, far) = (slow_node(&pki, 1, "RotateKey", Duration::from_millis(450)), node(&pki, 2, always(|| Ok(1))));
+    let client = connect(&pki, &format!("{};{}", near.address, far.address));
+    for (_, alone) in client.each() {
+        alone.get_key(NAME).await.unwrap();
+    }
+    client.rotate_key(NAME).await.unwrap();
+    assert_eq!(far.count("RotateKey"), 0);
+}
+
+#[tokio::test]
+async fn a_call_that_must_not_run_twice_at_once_waits_for_its_node() {
+    let pki = Pki::new();
+    let (slow, other) = (slow_node(&pki, 1, "SealAll", Duration::from_millis(800)), node(&pki, 2, always(|| Ok(1))));
+    connect_to_first(&pki, &slow, &other).await.seal_all().await.unwrap();
+    assert_eq!((slow.count("SealAll"), other.count("SealAll")), (1, 0));
+}
+
+#[tokio::test]
+async fn a_series_of_calls_to_all_nodes_waits_once_for_the_lost_ones() {
+    let pki = Pki::new();
+    let ((_listeners, lost), open) = (listen_silently(3), node(&pki, 4, always(|| Ok(7))));
+    let client = connect(&pki, &format!("{lost},{}", open.address));
+    let series = async {
+        for _ in 0..5 {
+            let answers = client.ask_each(BOUND, |node| async move { node.seal_status().await }).await;
+            assert_eq!(
+                answers.iter().map(|(_, answer)| answer.is_ok()).collect::<Vec<_>>(),
+                [false, false, false, true]
+            );
+        }
+    };
+    timeout(2 * BOUND, series).await.unwrap();
+}
