@@ -2,8 +2,8 @@
 """Uses a key with plain grpcio, over mutual TLS: `. dev/env-app`, then `example.py KEY-NAME` encrypts and decrypts.
 
 `example.py --create KEY-NAME` makes the key, which only an administrator may: `. dev/env`. The environment is that of
-`claviger`: CLAVIGER_ADDR (the first address is asked), CLAVIGER_CA, CLAVIGER_CERT, CLAVIGER_KEY_FILE. What the example
-needs stands in client/README.md.
+`claviger`: CLAVIGER_ADDR (the first address is used; its DNS name may lead to all nodes), CLAVIGER_CA, CLAVIGER_CERT,
+CLAVIGER_KEY_FILE. What the example needs stands in client/README.md.
 """
 
 import os
@@ -18,6 +18,18 @@ import grpc
 PROTO = pathlib.Path(__file__).resolve().parents[2] / "proto" / "proto"
 # How long one call may take, in seconds. A call without a deadline may wait for ever.
 CALL_SECONDS = 5
+OPTIONS = [
+    # Use all nodes that are healthy, and repeat at another node what is safe to repeat.
+    ("grpc.service_config", (pathlib.Path(__file__).resolve().parents[1] / "grpc-service-config.json").read_text()),
+    # Leave a node that has not answered a ping after 4 s. Newer releases of grpcio read `ping_timeout_ms`.
+    ("grpc.keepalive_time_ms", 2000),
+    ("grpc.keepalive_timeout_ms", 2000),
+    ("grpc.http2.ping_timeout_ms", 2000),
+    ("grpc.keepalive_permit_without_calls", 1),
+    ("grpc.http2.max_pings_without_data", 0),
+    # Without this, a node that was away for long is tried only every two minutes.
+    ("grpc.max_reconnect_backoff_ms", 2000),
+]
 
 
 def generate(folder):
@@ -40,7 +52,7 @@ def connect(address):
         return pathlib.Path(os.environ[variable]).read_bytes()
 
     proof = grpc.ssl_channel_credentials(read("CLAVIGER_CA"), read("CLAVIGER_KEY_FILE"), read("CLAVIGER_CERT"))
-    return grpc.secure_channel(address, proof)
+    return grpc.secure_channel(address, proof, OPTIONS)
 
 
 class Caller:

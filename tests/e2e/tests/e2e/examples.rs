@@ -66,6 +66,12 @@ fn examples_of_the_client_library_do_what_they_say() {
     house.node.kill().unwrap();
 }
 
+#[test]
+fn the_manual_shows_the_service_config_that_the_example_uses() {
+    let config = include_str!("../../../../client/grpc-service-config.json");
+    assert!(include_str!("../../../../client/README.md").contains(&format!("```json\n{config}```")));
+}
+
 /// Whether Python and what the example needs are here. Where everything must be, a lack is a failure.
 fn python() -> bool {
     let missing = [
