@@ -1,5 +1,7 @@
 # Each alert fires on a bad series and not on a good one beside it: `promtool test rules`, part of `make deploy-check`.
 #
+# claviger.availability.test.yml has the outages.
+#
 # What fires is asked of ALERTS, so that the texts stand once, in the rules; the last test reads the filled-in texts of two.
 # Groups are evaluated in any order: an alert may see what another group recorded a minute later.
 
@@ -62,7 +64,7 @@ tests:
       - expr: ALERTS{alertname=~"ClavigerBackup.*", alertstate="firing"}
         eval_time: 3h
         exp_samples:
-          - labels: ALERTS{alertname="ClavigerBackupWentBack", alertstate="firing", severity="critical", job="node", to="/a"}
+          - labels: ALERTS{alertname="ClavigerBackupWentBack", alertstate="firing", severity="warning", job="node", to="/a"}
             value: 1
       - expr: ALERTS{alertname=~"ClavigerBackup.*", alertstate="firing"}
         eval_time: 4h
@@ -339,7 +341,7 @@ tests:
       - expr: ALERTS{alertname="ClavigerNoQuorum", alertstate="firing"}
         eval_time: 14m
         exp_samples:
-          - labels: ALERTS{alertname="ClavigerNoQuorum", alertstate="firing", severity="critical", job="claviger", cluster="acme", instance="node-1"}
+          - labels: ALERTS{alertname="ClavigerNoQuorum", alertstate="firing", severity="warning", job="claviger", cluster="acme", instance="node-1"}
             value: 1
 
   - name: outcomes that an operator must hear of at once
@@ -363,9 +365,9 @@ tests:
       - expr: ALERTS{alertname=~"ClavigerAuditBookFailed|ClavigerBroken|ClavigerShareRefused", alertstate="firing"}
         eval_time: 11m
         exp_samples:
-          - labels: ALERTS{alertname="ClavigerAuditBookFailed", alertstate="firing", severity="critical", job="claviger", cluster="acme", instance="node-1"}
+          - labels: ALERTS{alertname="ClavigerAuditBookFailed", alertstate="firing", severity="warning", job="claviger", cluster="acme", instance="node-1"}
             value: 1
-          - labels: ALERTS{alertname="ClavigerBroken", alertstate="firing", severity="critical", job="claviger", cluster="acme", instance="node-1", operation="GetKey"}
+          - labels: ALERTS{alertname="ClavigerBroken", alertstate="firing", severity="warning", job="claviger", cluster="acme", instance="node-1", operation="GetKey"}
             value: 1
           - labels: ALERTS{alertname="ClavigerShareRefused", alertstate="firing", severity="warning", job="claviger", cluster="acme", instance="node-1"}
             value: 1
@@ -450,7 +452,7 @@ tests:
       - expr: ALERTS{alertname="ClavigerDiskFull", alertstate="firing"}
         eval_time: 8h
         exp_samples:
-          - labels: ALERTS{alertname="ClavigerDiskFull", alertstate="firing", severity="critical", job="claviger", cluster="acme", instance="node-3"}
+          - labels: ALERTS{alertname="ClavigerDiskFull", alertstate="firing", severity="warning", job="claviger", cluster="acme", instance="node-3"}
             value: 1
 
   - name: a peer that lags is told after five minutes, replicas that differ at once
@@ -478,7 +480,7 @@ tests:
       - expr: ALERTS{alertname="ClavigerDiverged", alertstate="firing"}
         eval_time: 13m
         exp_samples:
-          - labels: ALERTS{alertname="ClavigerDiverged", alertstate="firing", severity="critical", job="claviger", cluster="torn", instance="node-4"}
+          - labels: ALERTS{alertname="ClavigerDiverged", alertstate="firing", severity="warning", job="claviger", cluster="torn", instance="node-4"}
             value: 1
 
   - name: a peer that has lacked an entry for more than a minute is told, one that joins is not
@@ -539,7 +541,7 @@ tests:
       - expr: ALERTS{alertname="ClavigerAuditBookFailed", alertstate="firing"}
         eval_time: 5m
         exp_samples:
-          - labels: ALERTS{alertname="ClavigerAuditBookFailed", alertstate="firing", severity="critical", job="claviger", cluster="acme", instance="node-1"}
+          - labels: ALERTS{alertname="ClavigerAuditBookFailed", alertstate="firing", severity="warning", job="claviger", cluster="acme", instance="node-1"}
             value: 1
 
   - name: a listener that is full, and one that somebody knocks at
@@ -609,7 +611,7 @@ tests:
       - alertname: ClavigerCertificateExpiresSoon
         eval_time: 10m
         exp_alerts:
-          - exp_labels: { severity: critical, job: claviger, cluster: acme, instance: node-2, certificate: tls.peers }
+          - exp_labels: { severity: warning, job: claviger, cluster: acme, instance: node-2, certificate: tls.peers }
             exp_annotations:
               summary: "The certificate tls.peers of Claviger node node-2 has 1d 0h 0m 0s left"
               description: >-

@@ -3,7 +3,9 @@
 # They need a scrape job named `claviger` and a label `instance` that names the node; a label `cluster` where one Prometheus
 # follows several clusters. claviger.rules.test.yml shows each alert firing and not firing: `make deploy-check`.
 #
-# severity: `critical` needs action now, `warning` needs action today.
+# severity: `critical` means that the cluster cannot answer, and nothing else. ClavigerClusterDown fires in every outage; the other
+# critical alerts fire beside it, and name the cause. `warning` needs action today. If you want pages for more than outages, begin with
+# ClavigerDiverged, ClavigerBackupWentBack, ClavigerKeysUnreadable, ClavigerDiskFull and ClavigerCertificateExpiresSoon.
 
 groups:
   - name: claviger-records
@@ -47,6 +49,97 @@ groups:
           max by (job, cluster) (claviger_raft_term)
             - max by (job, cluster) (claviger_raft_term offset 15m)
 
+  # One group, because its rules are evaluated in order: the alerts see what was recorded in the same round.
+  - name: claviger-availability
+    rules:
+      # When a host is lost together with its agent, Prometheus shows its last samples for five more minutes. They count for 90 seconds,
+      # which allows for a scrape interval of a minute.
+      - record: instance:claviger_scraped:bool
+        expr: up{job="claviger"} == 1 and timestamp(up{job="claviger"}) > time() - 90
+      # Nodes of the last day, unless they last said that they do not vote. Nodes before 0.3.0 do not say.
+      - record: instance:claviger_voter:scraped
+        expr: |
+          (instance:claviger_scraped:bool or 0 * last_over_time(up{job="claviger"}[1d]))
+            unless on (job, cluster, instance) last_over_time(claviger_raft_is_voter[1d]) == 0
+      # A node before 0.3.0 has no claviger_serving. It counts as serving if it is open, half of the voters are scraped, it knows a
+      # leader, its audit log works, and it has not been refusing callers for two minutes. So a partition between such nodes shows
+      # only when callers ask.
+      - record: instance:claviger_serving:bool
+        expr: |
+          (
+            claviger_serving
+            or on (job, cluster, instance) (
+              claviger_seal_open == 1
+                and on (job, cluster) avg by (job, cluster) (instance:claviger_voter:scraped) >= 0.5
+                unless on (job, cluster, instance) claviger_raft_leader_id == 0
+                unless on (job, cluster, instance) claviger_audit_book_failed == 1
+                unless on (job, cluster, instance) (
+                  claviger_requests_total{outcome="no_quorum"} > claviger_requests_total offset 1m
+                    and claviger_requests_total offset 1m > claviger_requests_total offset 2m
+                    unless on (job, cluster, instance) claviger_barrier_age_seconds < 60
+                )
+            )
+          ) and on (job, cluster, instance) instance:claviger_scraped:bool
+      # Each cluster that was scraped within the last day has a value.
+      - record: cluster:claviger_serving:nodes
+        expr: |
+          sum by (job, cluster) (instance:claviger_serving:bool)
+            or 0 * count by (job, cluster) (last_over_time(up{job="claviger"}[1d]))
+
+      - alert: ClavigerClusterDown
+        expr: cluster:claviger_serving:nodes == 0 or absent(cluster:claviger_serving:nodes)
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of Claviger cluster {{ $labels.cluster }} can answer"
+          description: >-
+            No key can be used, or no node is scraped any more. The first line of `claviger operator status` says why. If the cluster
+            answers, repair the scraping. If you have removed the cluster, silence this alert for a day.
+      - alert: ClavigerMajorityUnreachable
+        expr: |
+          sum by (job, cluster) (instance:claviger_voter:scraped) <= count by (job, cluster) (instance:claviger_voter:scraped) / 2
+            unless cluster:claviger_serving:nodes > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Claviger cluster {{ $labels.cluster }} has no majority; voters that answer scrapes: {{ $value }}"
+          description: >-
+            Without a majority of the voters no key can be used, and nothing can be changed. `claviger operator status` says which nodes
+            are missing: bring up enough of them for a majority. Never wipe a node's disk to get it started.
+      - alert: ClavigerClusterSealed
+        expr: max by (job, cluster) (claviger_seal_open) == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of Claviger cluster {{ $labels.cluster }} is open"
+          description: >-
+            No key can be used until custodians have opened the cluster: call them, each runs `claviger custodian offer`.
+            `claviger operator status` shows the threshold and the ceremony. If the nodes did not restart, a person sealed them:
+            ask why before you open.
+      - alert: ClavigerNoLeader
+        expr: sum by (job, cluster) (claviger_raft_is_leader) == 0 unless cluster:claviger_serving:nodes > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No scraped node of Claviger cluster {{ $labels.cluster }} is the leader"
+          description: >-
+            The cluster serves no reads or writes without a leader. `claviger operator status` shows each node's role and which
+            nodes are unreachable. Check the network between the nodes (the peer port), their peer certificates and their clocks.
+      - alert: ClavigerNodeNotServing
+        expr: instance:claviger_serving:bool == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Claviger node {{ $labels.instance }} cannot answer"
+          description: >-
+            Callers that know other nodes go there. `claviger operator status` gives the reason, and the peers that this node
+            cannot reach.
+
   - name: claviger-nodes
     rules:
       - alert: ClavigerNodeUnreachable
@@ -69,16 +162,6 @@ groups:
           description: >-
             It was scraped within the last six hours. The agent on its host is silent, or the scrape configuration lost the node.
             Check the node with `claviger operator status`, then fix the scraping.
-      - alert: ClavigerMajorityUnreachable
-        expr: sum by (job, cluster) (up{job="claviger"}) <= count by (job, cluster) (up{job="claviger"}) / 2
-        for: 1m
-        labels:
-          severity: critical
-        annotations:
-          summary: "Claviger cluster {{ $labels.cluster }} has no majority; nodes that answer scrapes: {{ $value }}"
-          description: >-
-            Without a majority of nodes no key can be used, and nothing can be changed. `claviger operator status` says which nodes are missing:
-            bring up enough of them for a majority. Never wipe a node's disk to get it started.
 
       - alert: ClavigerRestarted
         expr: changes(process_start_time_seconds{job="claviger"}[1h]) > 2
@@ -104,17 +187,6 @@ groups:
             `claviger operator status` says which, and whose shares a ceremony still needs. Custodians open it with
             `claviger custodian offer`. The log on its host distinguishes a restart from a manual seal. Once the node is open, its
             audit log shows who sealed it.
-      - alert: ClavigerClusterSealed
-        expr: max by (job, cluster) (claviger_seal_open) == 0
-        for: 2m
-        labels:
-          severity: critical
-        annotations:
-          summary: "No node of Claviger cluster {{ $labels.cluster }} is open"
-          description: >-
-            No key can be used until custodians have opened the cluster: call them, each runs `claviger custodian offer`.
-            `claviger operator status` shows the threshold and the ceremony. If the nodes did not restart, a person sealed them:
-            ask why before you open.
 
       - alert: ClavigerHsmAway
         expr: claviger_hsm_up == 0
@@ -142,7 +214,7 @@ groups:
       - alert: ClavigerKeysUnreadable
         expr: claviger_keys_unreadable > 0
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "Claviger node {{ $labels.instance }} cannot read the records of {{ $value }} keys"
           description: >-
@@ -234,16 +306,6 @@ groups:
 
   - name: claviger-raft
     rules:
-      - alert: ClavigerNoLeader
-        expr: sum by (job, cluster) (claviger_raft_is_leader) == 0
-        for: 1m
-        labels:
-          severity: critical
-        annotations:
-          summary: "No scraped node of Claviger cluster {{ $labels.cluster }} is the leader"
-          description: >-
-            The cluster serves no reads or writes without a leader. `claviger operator status` shows each node's role and which
-            nodes are unreachable. Check the network between the nodes (the peer port), their peer certificates and their clocks.
       - alert: ClavigerTwoLeaders
         expr: sum by (job, cluster) (claviger_raft_is_leader) > 1
         for: 2m
@@ -261,7 +323,7 @@ groups:
           ) > 0
         for: 2m
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "Claviger node {{ $labels.instance }} refuses callers: it reaches no majority"
           description: >-
@@ -324,7 +386,7 @@ groups:
       - alert: ClavigerDiverged
         expr: increase(claviger_state_disputes_total[15m]) > 0
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "Claviger node {{ $labels.instance }} found that another node has a different state"
           description: >-
@@ -352,7 +414,7 @@ groups:
               instance_operation_outcome:claviger_requests:increase5m{outcome="book_full"}
             ) > 0
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "Claviger node {{ $labels.instance }} cannot write its audit log and refuses callers"
           description: >-
@@ -416,7 +478,7 @@ groups:
             instance_operation_outcome:claviger_requests:increase5m{outcome="broken"}
           ) > 0
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "Claviger node {{ $labels.instance }} answered {{ $labels.operation }} with `broken`"
           description: >-
@@ -479,7 +541,7 @@ groups:
       - alert: ClavigerCertificateExpiresSoon
         expr: claviger_tls_certificate_expiry_seconds < 3 * 86400
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "The certificate {{ $labels.certificate }} of Claviger node {{ $labels.instance }} has {{ $value | humanizeDuration }} left"
           description: >-
@@ -521,7 +583,7 @@ groups:
       - alert: ClavigerDiskFull
         expr: claviger_disk_free_bytes < 1024 * 1024 * 1024
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "Claviger node {{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left"
           description: >-
@@ -553,7 +615,7 @@ groups:
       - alert: ClavigerBackupWentBack
         expr: claviger_backup_went_back == 1
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "A backup of Claviger in {{ $labels.to }} holds a later state than the cluster has now"
           description: >-
