@@ -1,10 +1,14 @@
 //! Status and members of the cluster: `claviger.v1.Cluster`.
 
 use crate::call::{Client, Repeat};
+use crate::dated::Dated;
 use crate::error::Error;
 use bytes::Bytes;
 use claviger_proto::v1::{self, cluster_client::ClusterClient};
 use std::time::Duration;
+use tonic_health::pb::{
+    HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus, health_client::HealthClient,
+};
 
 /// Longest wait for the other nodes after the first one has answered.
 const OTHERS_WAIT: Duration = Duration::from_millis(500);
@@ -14,8 +18,22 @@ fn age(status: &v1::GetClusterStatusResponse) -> (u64, u64) {
     (status.roster_epoch, status.revision)
 }
 
+impl Dated for HealthCheckResponse {
+    fn revision(&self) -> u64 {
+        0
+    }
+}
+
 /// Reading the status needs no quorum.
 impl Client {
+    /// Whether the node that is asked can answer calls that use keys (`grpc.health.v1`). Needs no right, and leaves no audit record.
+    /// Choose the node with [`Client::each`].
+    pub async fn is_serving(&self) -> Result<bool, Error> {
+        let ask = HealthCheckRequest { service: v1::crypto_server::SERVICE_NAME.into() };
+        let send = |channel, ask| async move { HealthClient::new(channel).check(ask).await };
+        Ok(self.call(Repeat::Always, ask, send).await?.status() == ServingStatus::Serving)
+    }
+
     /// The status of every node, as the answering node sees it.
     pub async fn cluster_status(&self) -> Result<v1::GetClusterStatusResponse, Error> {
         let ask = v1::GetClusterStatusRequest {};

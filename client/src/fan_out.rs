@@ -3,7 +3,7 @@
 use crate::call::Client;
 use crate::channel::ConnectFailed;
 use crate::config::Endpoint;
-use crate::error::{Attempt, Error};
+use crate::error::{Error, Tried, Why};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::future::Future;
 use std::time::Duration;
@@ -50,9 +50,13 @@ impl Client {
             outcomes[place].1 = Some(outcome);
         }
         let finished = outcomes.into_iter().map(|(line, outcome)| {
-            let late = || match line.dialling_since() {
-                Some(_) => Attempt::unconnected(&ConnectFailed::Late).end(),
-                None => Attempt::late().end(),
+            let late = || {
+                let (why, message) = match line.dialling_since() {
+                    Some(_) => (Why::Unreachable, ConnectFailed::Late.to_string()),
+                    None => (Why::Deadline, "the node did not answer in time".to_owned()),
+                };
+                let tried = vec![Tried { endpoint: line.endpoint.clone(), outcome: message.clone() }];
+                Error::Unavailable { why, message, tried }
             };
             (line.endpoint.clone(), outcome.unwrap_or_else(|| Err(late())))
         });

@@ -29,7 +29,7 @@ Exit codes:
   0  done
   1  not done; the error says what to do next
   2  sealed, or not initialized yet; the error names the nodes
-  3  `operator status` only: no majority of nodes can be reached
+  3  `operator status` only: no node can answer
   4  `audit unusual` only: it has found something
 
 JSON output (--output json) has a stable format: names as in the .proto files, bytes as lowercase hexadecimal (data keys and random bytes as Base64), times \

@@ -12,8 +12,8 @@ use std::process::ExitCode;
 pub const EXIT_FAILED: u8 = 1;
 /// The cluster is sealed or not initialized.
 pub const EXIT_SEALED: u8 = 2;
-/// Only for a status: most nodes cannot be reached, so the cluster serves no calls.
-pub const EXIT_NO_MAJORITY: u8 = 3;
+/// Only for a status: no node can answer calls that use keys.
+pub const EXIT_NOT_SERVING: u8 = 3;
 /// Only for `audit unusual`: it has found something.
 pub const EXIT_UNUSUAL: u8 = 4;
 

@@ -1,6 +1,6 @@
 //! claviger: the command line. Each verb has its own module; this file calls it and prints the result.
 //!
-//! Exit codes: 0 success, 1 failure, 2 the cluster is sealed or not initialized, 3 a status without a majority of nodes,
+//! Exit codes: 0 success, 1 failure, 2 the cluster is sealed or not initialized, 3 a status in which no node can answer,
 //! 4 unusual use was found.
 
 mod about;

@@ -137,7 +137,7 @@ async fn until_open(client: &Client, custodian: &Custodian<'_>, out: &Out) -> Re
         if let Some(report) = status::nothing_to_open(client).await {
             return Ok(report);
         }
-        if let Ok(status) = Status::gather(client).await {
+        if let Ok(status) = Status::gather_own(client).await {
             let open = status.open_nodes();
             let before = before.get_or_insert_with(|| open.clone());
             if !open.is_subset(before) {
@@ -269,7 +269,7 @@ async fn attempt(client: &Client, custodian: &Custodian<'_>, out: &Out) -> Resul
     }
     match client.offer_share(sealed(&found.key, custodian)?).await {
         Ok(answer) if answer.opened => {
-            let sealed = Status::gather(client).await.map(|status| status.sealed_nodes()).unwrap_or_default();
+            let sealed = Status::gather_own(client).await.map(|status| status.sealed_nodes()).unwrap_or_default();
             let Report { json, text, exit } = report(&answer);
             let text = if sealed.is_empty() { text } else { format!("{text}\n{}", still_sealed(&sealed)) };
             Ok(Ok(Report { json, text, exit }))
@@ -300,7 +300,7 @@ fn unnamed(why: Error, wanted: CeremonyId) -> Failure {
 /// Waits until a node is open, since others have offered enough shares. None if that takes too long: then their shares are spent.
 async fn opened_by_others(client: &Client) -> Option<Report> {
     for _ in 0..OPENS_WITHIN {
-        let open = Status::gather(client).await.map(|status| status.open_nodes()).unwrap_or_default();
+        let open = Status::gather_own(client).await.map(|status| status.open_nodes()).unwrap_or_default();
         if !open.is_empty() {
             let json = json!({ "ceremony": null, "opened": true, "opened_nodes": open });
             return Some(Report::new(

@@ -84,13 +84,14 @@ rotate-root`, which does this, too.
 Examples:
   claviger operator rotate-barrier";
 const STATUS_EXAMPLES: &str = "\
-Asks every node in --addr about itself, and one of them about the cluster. Exits with 0 if all nodes that answer are \
-open; with 1 if none answers; with 2 if one is sealed or the cluster is not initialized; with 3 if all that answer \
-are open, but no majority of the nodes can be reached.
+Asks every node in --addr whether it can answer, and which nodes it cannot reach. Exits with 0 if the cluster can \
+answer; with 1 if no node is reached; with 2 if an asked node is sealed or the cluster is not initialized; with 3 if \
+the asked nodes are open, but no node can answer.
 
 Examples:
   claviger operator status
-  claviger operator status --wait 60    # until all are open, 60 s at most
+  claviger operator status --wait 60    # until all can answer, 60 s at most
+  claviger operator status --ready      # for the health check of one node
   claviger operator status --watch
   claviger operator status --output json";
 const TRANSFER_EXAMPLES: &str = "\
@@ -219,7 +220,7 @@ pub struct Unseal {
 /// What to seal.
 #[derive(Args)]
 pub struct Seal {
-    /// Every node of the region.
+    /// Every node of the cluster.
     #[arg(long)]
     all: bool,
 }
@@ -230,7 +231,10 @@ pub struct Watch {
     /// Keep running, and show each change, until interrupted.
     #[arg(long)]
     watch: bool,
-    /// Wait until every node that answers is open, N seconds at most.
+    /// Only check that every node in --addr can answer, whatever the others do. Exits with 2 if one is sealed, else with 1 if one cannot.
+    #[arg(long, conflicts_with_all = ["watch", "wait"])]
+    ready: bool,
+    /// Wait until every reachable node in --addr can answer and no member is sealed, N seconds at most.
     #[arg(long, value_name = "N", conflicts_with = "watch", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     wait: Option<u64>,
 }
@@ -251,6 +255,7 @@ pub async fn run(verb: Verb, settings: &Settings, out: &Out) -> Result<Report, F
         Verb::Shares => rehearse::show(settings).await,
         Verb::Resharing(ask) => reshare::show(&ask, settings).await,
         Verb::Status(ask) if ask.watch => status::watch(&settings.client()?, out).await,
+        Verb::Status(ask) if ask.ready => status::check_ready(&settings.client()?).await,
         Verb::Status(Watch { wait: Some(seconds), .. }) => {
             status::open_within(&settings.client()?, Duration::from_secs(seconds)).await
         }
@@ -340,9 +345,9 @@ async fn founded(client: &Client, ask: v1::InitializeRequest) -> Result<v1::Init
     if !matches!(&first, Err(error) if is_founded(error)) {
         return first;
     }
-    for (_, node) in client.each() {
+    for ((_, node), (_, said)) in client.each().into_iter().zip(status::ask_each(client).await) {
         // Skip nodes without a cluster: they would initialize another one.
-        let waits = node.seal_status().await.is_ok_and(|said| said.state() == v1::SealState::Sealed);
+        let waits = said.is_ok_and(|said| said.state() == v1::SealState::Sealed);
         if waits && let Ok(answer) = node.initialize(ask.clone()).await {
             return Ok(answer);
         }
@@ -453,7 +458,7 @@ async fn seal_all(settings: &Settings) -> Result<Report, Failure> {
 }
 
 async fn any_open(client: &Client) -> bool {
-    Status::gather(client).await.is_ok_and(|status| !status.open_nodes().is_empty())
+    Status::gather_own(client).await.is_ok_and(|status| !status.open_nodes().is_empty())
 }
 
 /// Without a majority the cluster cannot be sealed as a whole, but each node that answers can.
@@ -497,8 +502,14 @@ async fn seal_one(settings: &Settings) -> Result<Report, Failure> {
 /// Only the leader can hand over the leadership: try each address until one accepts.
 async fn transfer_leader(settings: &Settings) -> Result<Report, Failure> {
     let (mut said, mut last) = (Vec::new(), Failure::new("no node was asked"));
-    for (endpoint, node) in settings.client()?.each() {
-        match node.transfer_leader().await {
+    let client = settings.client()?;
+    // All at once first: one after another, each silent node would cost its own timeout.
+    for ((endpoint, node), (_, reached)) in client.each().into_iter().zip(status::ask_each(&client).await) {
+        let outcome = match reached {
+            Ok(_) => node.transfer_leader().await,
+            Err(error) => Err(error),
+        };
+        match outcome {
             Ok(_) => {
                 return Ok(Report::new(
                     json!({ "asked": endpoint.to_string() }),

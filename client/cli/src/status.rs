@@ -1,7 +1,7 @@
 //! The status of the nodes and of the cluster.
 
 use crate::display::{ceremony_json, ceremony_text, runs, seal_state};
-use crate::failure::{EXIT_NO_MAJORITY, EXIT_SEALED, Failure};
+use crate::failure::{EXIT_FAILED, EXIT_NOT_SERVING, EXIT_SEALED, Failure};
 use crate::members::{member_state, wanted, with_locations};
 use crate::output::{Out, Report, table};
 use claviger_client::{Client, Endpoint, Error, v1};
@@ -12,20 +12,40 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+mod availability;
+#[cfg(test)]
+mod tests;
+
+use availability::{explain, own_reason};
+
+/// Longest wait for the other nodes after the first one has answered. A node waits a second for its silent peers.
+pub const OTHERS_WAIT: Duration = Duration::from_millis(1_500);
 /// Pause between two reads of a status that is watched or awaited, in milliseconds.
 const WATCH_MS: u64 = 500;
 /// Longest time that nodes may take to seal themselves.
 const SEALS_WITHIN: Duration = Duration::from_secs(3);
 
-/// Each node's answer about itself, and one node's answer about the cluster.
+/// Each node's answers about itself and about the cluster.
 pub struct Status {
     pub nodes: Vec<(Endpoint, Result<v1::GetSealStatusResponse, String>)>,
-    cluster: Option<v1::GetClusterStatusResponse>,
+    /// The cluster as each asked node sees it.
+    views: Vec<v1::GetClusterStatusResponse>,
 }
 
 impl Status {
     /// Asks all nodes. Fails only if none answers.
     pub async fn gather(client: &Client) -> Result<Self, Failure> {
+        let views = async {
+            let views = client.ask_each(OTHERS_WAIT, |node| async move { node.cluster_status().await }).await;
+            // Their absence is no error: the nodes' own answers are enough.
+            Ok(views.into_iter().filter_map(|(_, view)| view.ok()).collect())
+        };
+        let (status, views) = tokio::try_join!(Status::gather_own(client), views)?;
+        Ok(Status { views, ..status })
+    }
+
+    /// Asks all nodes only about themselves, so that none waits for its peers. Fails only if none answers.
+    pub async fn gather_own(client: &Client) -> Result<Self, Failure> {
         let (mut nodes, mut silent) = (Vec::new(), None);
         for (endpoint, answer) in ask_each(client).await {
             nodes.push((endpoint, answer.as_ref().map(Clone::clone).map_err(why)));
@@ -33,19 +53,29 @@ impl Status {
         }
         match silent {
             Some(error) if nodes.iter().all(|(_, answer)| answer.is_err()) => Err(error.into()),
-            _ => Ok(Status { nodes, cluster: cluster(client).await }),
+            _ => Ok(Status { nodes, views: Vec::new() }),
         }
     }
 
     /// A sealed node sets the exit code only if it was asked itself: other nodes' reports about it do not count.
     pub fn report(&self) -> Result<Report, Failure> {
-        let open = |node: &v1::GetSealStatusResponse| node.state == i32::from(v1::SealState::Open);
-        let exit = match (self.answers().all(open), self.lost_majority()) {
+        let exit = match (self.answers().all(|said| said.state() == v1::SealState::Open), self.is_serving()) {
             (false, _) => EXIT_SEALED,
-            (true, Some(_)) => EXIT_NO_MAJORITY,
-            (true, None) => 0,
+            (true, false) => EXIT_NOT_SERVING,
+            (true, true) => 0,
         };
         Ok(Report { json: self.json(), text: self.text(), exit })
+    }
+
+    /// As [`Status::report`], but the exit code is 0 only if every asked node serves, and no other member is sealed.
+    fn strict_report(&self) -> Result<Report, Failure> {
+        let report = self.report()?;
+        let exit = match report.exit {
+            0 if self.closed_elsewhere().next().is_some() => EXIT_SEALED,
+            0 if !self.asked_are_serving() => EXIT_FAILED,
+            exit => exit,
+        };
+        Ok(Report { exit, ..report })
     }
 
     pub fn open_nodes(&self) -> BTreeSet<u64> {
@@ -56,38 +86,21 @@ impl Status {
         self.answers().filter(|said| said.state() == v1::SealState::Sealed).map(|said| said.node).collect()
     }
 
-    /// The number of lost voters and of all voters, if no majority is left. A lost voter answers neither this program
-    /// nor the node that reports on the cluster, or has lost its data.
-    pub fn lost_majority(&self) -> Option<(usize, usize)> {
-        let answered: BTreeSet<u64> = self.answers().map(|said| said.node).collect();
-        let voters: Vec<_> = self.cluster.iter().flat_map(|cluster| &cluster.nodes).filter(|node| node.votes).collect();
-        let is_lost = |node: &&&v1::NodeStatus| {
-            // A node with an empty disk answers, but does not vote.
-            let silent = !node.reachable && !answered.contains(&node.node);
-            silent || node.state() == v1::SealState::Uninitialized
-        };
-        let lost = voters.iter().filter(is_lost).count();
-        (lost > 0 && lost * 2 >= voters.len()).then_some((lost, voters.len()))
-    }
-
-    /// Names sealed nodes that were not asked. They do not change the exit code, so the text begins with them.
+    /// Names sealed nodes that were not asked. Only `--wait` counts them, so the text begins with them.
     fn sealed_elsewhere(&self) -> String {
-        let answered: BTreeSet<u64> = self.answers().map(|said| said.node).collect();
-        let sealed = |node: &&v1::NodeStatus| {
-            node.votes && node.reachable && node.state() == v1::SealState::Sealed && !answered.contains(&node.node)
-        };
-        let others = self.cluster.iter().flat_map(|cluster| &cluster.nodes).filter(sealed);
         let told = |node: &v1::NodeStatus| {
+            let (number, state) = (node.node, seal_state(node.state));
             format!(
-                "Node {} is sealed, and was not asked itself: add its address to --addr or CLAVIGER_ADDR.\n\n",
-                node.node
+                "Node {number} is {state}, and was not asked itself: add its address to --addr or CLAVIGER_ADDR.\n\n"
             )
         };
-        others.map(told).collect()
+        self.closed_elsewhere().map(told).collect()
     }
 
+    /// The report with the newest member list and revision. Among equal ones, that of the node which reaches most others.
     pub fn cluster(&self) -> Option<&v1::GetClusterStatusResponse> {
-        self.cluster.as_ref()
+        let reached = |view: &v1::GetClusterStatusResponse| view.nodes.iter().filter(|node| node.reachable).count();
+        self.views.iter().max_by_key(|view| (view.roster_epoch, view.revision, reached(view)))
     }
 
     /// The newest ceremony that accepts shares.
@@ -102,12 +115,14 @@ impl Status {
 
     fn json(&self) -> Value {
         let asked = |(endpoint, answer): &(Endpoint, Result<v1::GetSealStatusResponse, String>)| match answer {
-            Ok(status) => json!({ "endpoint": endpoint.to_string(), "seal": seal_json(status) }),
-            Err(why) => json!({ "endpoint": endpoint.to_string(), "error": why }),
+            Ok(status) => json!({
+                "endpoint": endpoint.to_string(), "seal": seal_json(status), "cannot_reach": self.cannot_reach(status.node),
+            }),
+            Err(why) => json!({ "endpoint": endpoint.to_string(), "error": why, "no_member": self.has_all_members() }),
         };
         json!({
-            "endpoints": self.nodes.iter().map(asked).collect::<Vec<_>>(),
-            "cluster": self.cluster.as_ref().map(cluster_json), "majority": self.cluster.as_ref().map(|_| self.lost_majority().is_none()),
+            "endpoints": self.nodes.iter().map(asked).collect::<Vec<_>>(), "serving": self.is_serving(),
+            "cluster": self.cluster().map(cluster_json), "majority": self.cluster().map(|_| self.lost_majority().is_none()),
         })
     }
 
@@ -117,6 +132,9 @@ impl Status {
             text += &format!(
                 "NO MAJORITY: {lost} of {voters} nodes cannot be reached. Nothing is encrypted or decrypted.\n\n"
             );
+        } else if !self.is_serving() {
+            let why = self.not_serving().unwrap_or_else(|| "only retired nodes were reached".into());
+            text += &format!("NO NODE CAN ANSWER ({why}). Nothing is encrypted or decrypted.\n\n");
         }
         for said in self.answers().filter(|said| said.rehearsal) {
             text += &format!(
@@ -131,7 +149,7 @@ impl Status {
             } else {
                 format!("any {} of {} shares open it", first.threshold, first.shares)
             };
-            text += &format!("cluster {}, region {}, {opens}\n", first.cluster, first.region);
+            text += &format!("cluster {}, {opens}\n", first.cluster);
             text += &format!(
                 "lineage {}\n\n",
                 Lineage::from_bytes(&first.lineage).map_or("none: not initialized".to_owned(), |lineage| {
@@ -140,7 +158,11 @@ impl Status {
             );
         }
         text += &table(&["endpoint", "node", "state"], &self.nodes.iter().map(endpoint_row).collect::<Vec<_>>());
-        if let Some(cluster) = &self.cluster {
+        let links = self.broken_links();
+        if !links.is_empty() {
+            text += &format!("\n\n{}", links.join("\n"));
+        }
+        if let Some(cluster) = self.cluster() {
             // Nodes of 0.1.0 do not send their level.
             let level = cluster.feature_level.max(1);
             text += &format!("\n\nas node {} sees it: {}, feature level {level}\n", cluster.node, leader(cluster));
@@ -190,7 +212,10 @@ pub async fn held(client: &Client) -> Result<Held, Failure> {
 pub async fn nothing_to_open(client: &Client) -> Option<Report> {
     let answers = ask_each(client).await.into_iter().filter_map(|(_, answer)| answer.ok());
     let said: BTreeMap<u64, bool> = answers.map(|said| (said.node, said.state() == v1::SealState::Open)).collect();
-    let all = cluster(client).await?.nodes;
+    if !said.values().any(|is_open| *is_open) {
+        return None;
+    }
+    let all = client.newest_cluster_status().await.ok()?.nodes;
     let counted = all.iter().filter(|node| node.wanted() != v1::MemberRole::Retired);
     let is_open = |node: &&v1::NodeStatus| {
         said.get(&node.node).copied().unwrap_or(node.reachable && node.state() == v1::SealState::Open)
@@ -210,27 +235,29 @@ fn why(error: &Error) -> String {
     }
 }
 
-async fn ask_each(client: &Client) -> Vec<(Endpoint, Result<v1::GetSealStatusResponse, Error>)> {
-    let mut answers = Vec::new();
-    let asked: Vec<_> =
-        client.each().into_iter().map(|(e, node)| (e, tokio::spawn(async move { node.seal_status().await }))).collect();
-    for (endpoint, task) in asked {
-        let answer = task.await.unwrap_or_else(|_| Err(Error::Broken { message: "the question was dropped".into() }));
-        answers.push((endpoint, answer));
+/// Every node's answer about itself.
+pub async fn ask_each(client: &Client) -> Vec<(Endpoint, Result<v1::GetSealStatusResponse, Error>)> {
+    client.ask_each(OTHERS_WAIT, |node| async move { node.seal_status().await }).await
+}
+
+/// Whether every asked node can answer, whatever the others do. A node that can answer writes no audit record for this.
+pub async fn check_ready(client: &Client) -> Result<Report, Failure> {
+    let answers = client.ask_each(OTHERS_WAIT, |node| async move { node.is_serving().await }).await;
+    if answers.iter().all(|(_, serving)| matches!(serving, Ok(true))) {
+        return Ok(Report::new(json!({ "ready": true }), "ready"));
     }
-    answers
+    let status = Status::gather_own(client).await?;
+    let is_sealed = status.answers().any(|said| said.state() != v1::SealState::Open);
+    let rows = table(&["endpoint", "node", "state"], &status.nodes.iter().map(endpoint_row).collect::<Vec<_>>());
+    let exit = if is_sealed { EXIT_SEALED } else { EXIT_FAILED };
+    Ok(Report { json: json!({ "ready": false }), text: format!("not ready\n\n{rows}"), exit })
 }
 
-/// One node's report on the cluster. None is no error: the nodes' own answers are enough.
-async fn cluster(client: &Client) -> Option<v1::GetClusterStatusResponse> {
-    client.newest_cluster_status().await.ok()
-}
-
-/// Waits until the status is good, or for `limit`. Returns the last status.
+/// Waits until every asked node that answers is serving and no member is sealed, or for `limit`. Returns the last status.
 pub async fn open_within(client: &Client, limit: Duration) -> Result<Report, Failure> {
     let since = Instant::now();
     loop {
-        let report = Status::gather(client).await.and_then(|status| status.report());
+        let report = Status::gather(client).await.and_then(|status| status.strict_report());
         if report.as_ref().is_ok_and(|report| report.exit == 0) || since.elapsed() >= limit {
             return report;
         }
@@ -281,6 +308,11 @@ pub fn endpoint_row((endpoint, answer): &(Endpoint, Result<v1::GetSealStatusResp
 /// The state, and what keeps the node in it.
 fn state_and_wait(status: &v1::GetSealStatusResponse) -> String {
     let mut state = seal_state(status.state).to_owned();
+    if let Some(reason) = own_reason(status).filter(|_| status.state() == v1::SealState::Open) {
+        state += &format!(", but cannot answer: {}", explain(reason));
+    } else if status.serving == Some(true) {
+        state += ", serving";
+    }
     if status.hsm == "away" {
         state += "; its HSM cannot be used, the node's log says why";
     }
@@ -347,6 +379,7 @@ fn seal_json(s: &v1::GetSealStatusResponse) -> Value {
         "share_epoch": s.share_epoch,
         "slot_kind": s.slot_kind, "ceremony": s.ceremony.as_ref().map(ceremony_json), "version": s.version, "waits_for": s.waits_for,
         "hsm": s.hsm, "stays_sealed": s.stays_sealed, "commit": s.commit, "rehearsal": s.rehearsal,
+        "serving": s.serving, "not_serving_reason": s.not_serving_reason,
     })
 }
 
@@ -358,88 +391,11 @@ fn cluster_json(c: &v1::GetClusterStatusResponse) -> Value {
             "term": n.term, "last_log_index": n.last_log_index, "applied_index": n.applied_index, "revision": n.revision,
             "version": n.version, "pid": n.pid, "feature_level": n.feature_level,
             "location": n.location, "commit": n.commit, "reload_failed": n.reload_failed,
+            "serving": n.serving, "not_serving_reason": n.not_serving_reason,
         })
     };
     json!({
         "lineage": hex::encode(&c.lineage), "node": c.node, "leader": c.leader, "term": c.term, "revision": c.revision,
         "nodes": c.nodes.iter().map(node).collect::<Vec<_>>(), "feature_level": c.feature_level,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn who_has_left_is_not_looked_for() {
-        let shown = |reachable, wanted: v1::MemberRole| {
-            let state = v1::SealState::Sealed.into();
-            node_row(&v1::NodeStatus { reachable, wanted: wanted.into(), state, ..Default::default() })[2].clone()
-        };
-        assert_eq!(shown(false, v1::MemberRole::Retired), "retired");
-        assert_eq!(shown(false, v1::MemberRole::Voter), "unreachable");
-        assert_eq!(shown(true, v1::MemberRole::Voter), "sealed");
-    }
-
-    #[test]
-    fn a_status_names_the_members_that_hold_back_the_next_feature_level() {
-        let waits = |level, nodes: &[u32]| {
-            let node = |(n, level): (usize, &u32)| v1::NodeStatus {
-                node: n as u64 + 1,
-                feature_level: *level,
-                ..Default::default()
-            };
-            let nodes = nodes.iter().enumerate().map(node).collect();
-            level_waits(&v1::GetClusterStatusResponse { feature_level: level, nodes, ..Default::default() })
-        };
-        assert_eq!([waits(1, &[1, 1, 0]), waits(2, &[2, 2, 0])], [None, None]);
-        let told = "feature level 1: it becomes 2 when node 2 runs a newer release and node 3 answers";
-        assert_eq!(waits(1, &[2, 1, 0]).as_deref(), Some(told));
-    }
-
-    #[test]
-    fn a_voter_without_data_has_lost_its_disk() {
-        let (reachable, state) = (true, v1::SealState::Uninitialized.into());
-        let shown = |votes| member_state(&v1::NodeStatus { reachable, state, votes, ..Default::default() });
-        assert_eq!(shown(true), "wiped: replace it");
-        assert_eq!(shown(false), "uninitialized", "it has just joined, or the cluster was never founded");
-    }
-
-    /// The status of a cluster with this many voters, in which node 1 is open. Node 1 reaches the nodes in `reached`;
-    /// this program reaches those in `answer`.
-    fn seen(voters: u64, reached: &[u64], answer: &[u64]) -> Status {
-        let open = v1::SealState::Open.into();
-        let node =
-            |node| v1::NodeStatus { node, votes: true, reachable: reached.contains(&node), ..Default::default() };
-        let says = |node: &u64| {
-            let endpoint = format!("node{node}:7001").parse().unwrap();
-            (endpoint, Ok(v1::GetSealStatusResponse { node: *node, state: open, ..Default::default() }))
-        };
-        let nodes = (1..=voters).map(node).collect();
-        let cluster = v1::GetClusterStatusResponse { node: 1, leader: voters, nodes, ..Default::default() };
-        Status { nodes: answer.iter().map(says).collect(), cluster: Some(cluster) }
-    }
-
-    #[test]
-    fn a_sealed_voter_that_was_not_asked_is_named_first() {
-        let mut status = seen(3, &[1, 2, 3], &[1, 2]);
-        assert!(!status.text().contains("is sealed"), "{}", status.text());
-        status.cluster.as_mut().unwrap().nodes.iter_mut().for_each(|node| node.state = v1::SealState::Sealed.into());
-        let named = "Node 3 is sealed, and was not asked itself: add its address to --addr";
-        assert!(status.text().starts_with(named) && !status.text().contains("Node 2 is sealed"), "{}", status.text());
-        assert_eq!(status.report().unwrap().exit, 0, "scripts ask about the nodes that they name");
-    }
-
-    #[test]
-    fn a_status_without_a_majority_says_so_and_exits_with_3() {
-        let report = seen(3, &[1], &[1]).report().unwrap();
-        assert_eq!((report.exit, &report.json["majority"]), (EXIT_NO_MAJORITY, &json!(false)));
-        let told = "NO MAJORITY: 2 of 3 nodes cannot be reached. Nothing is encrypted or decrypted.";
-        assert!(report.text.starts_with(told), "{}", report.text);
-        assert!(report.text.contains("no leader: node 3 led and cannot be reached"), "{}", report.text);
-        assert_eq!(seen(4, &[1, 2], &[1]).report().unwrap().exit, EXIT_NO_MAJORITY, "half of them is no majority");
-        for (voters, reached, answer) in [(3, &[1, 2][..], &[1][..]), (1, &[1], &[1]), (3, &[1], &[1, 2])] {
-            assert_eq!(seen(voters, reached, answer).report().unwrap().exit, 0, "{voters}, {reached:?}, {answer:?}");
-        }
-    }
 }

@@ -3,6 +3,7 @@
 use super::layout::{cells, commands, section, table};
 use crate::display::{second, to_the_second};
 use crate::failure::Failure;
+use crate::status::OTHERS_WAIT;
 use crate::transcripts::{self, deed_words, named};
 use claviger_client::{Client, Error, v1};
 use claviger_core::config_chain::lineage_of;
@@ -62,11 +63,8 @@ async fn resharing(client: &Client) -> Result<Markup, Failure> {
 
 /// Only the node that would go on alone knows of a recovery.
 async fn recovery(client: &Client) -> Markup {
-    let asked = client
-        .each()
-        .into_iter()
-        .map(|(address, node)| async move { Some((address, node.recovery().await.ok()?.recovery?)) });
-    let found: Vec<_> = futures_util::future::join_all(asked).await.into_iter().flatten().collect();
+    let asked = client.ask_each(OTHERS_WAIT, |node| async move { node.recovery().await }).await;
+    let found: Vec<_> = asked.into_iter().filter_map(|(address, said)| Some((address, said.ok()?.recovery?))).collect();
     html! {
         @if found.is_empty() { p { "No node that answers asks for a recovery." } }
         @for (address, recovery) in found {

@@ -35,22 +35,14 @@ pub async fn live(client: &Client) -> Markup {
     }
 }
 
-fn members(status: &Status) -> impl Iterator<Item = &v1::NodeStatus> {
-    status
-        .cluster()
-        .into_iter()
-        .flat_map(|cluster| &cluster.nodes)
-        .filter(|node| node.wanted() != v1::MemberRole::Retired)
-}
-
 fn sealed(status: &Status) -> usize {
-    members(status).filter(|node| node.reachable && node.state() == v1::SealState::Sealed).count()
+    status.members().filter(|node| node.reachable && node.state() == v1::SealState::Sealed).count()
 }
 
-/// True if every member is open, and the state of the cluster in a few words.
+/// True if every member can answer, and the state of the cluster in a few words.
 fn summary(status: &Status) -> (bool, String) {
-    let open = members(status).filter(|node| node.reachable && node.state() == v1::SealState::Open).count();
-    let all = members(status).count();
+    let open = status.members().filter(|node| node.reachable && node.state() == v1::SealState::Open).count();
+    let all = status.members().count();
     let mut text = match status.lost_majority() {
         _ if status.answers().all(|node| node.state() == v1::SealState::Uninitialized) => {
             "The cluster is not initialized.".to_owned()
@@ -58,15 +50,20 @@ fn summary(status: &Status) -> (bool, String) {
         Some((lost, voters)) => {
             format!("No majority: {lost} of {voters} voters cannot be reached. Nothing is encrypted or decrypted.")
         }
+        None if !status.is_serving() && open > 0 => "No node can answer. Nothing is encrypted or decrypted.".to_owned(),
         None => format!("{open} of {} open, {} sealed.", counted(all, "node"), sealed(status)),
     };
-    for node in members(status).filter(|node| !node.reachable) {
+    let is_stuck = status.members().any(|node| node.state() == v1::SealState::Open && node.serving == Some(false));
+    if let Some(why) = status.not_serving().filter(|_| is_stuck) {
+        text += &format!(" Not serving: {why}.");
+    }
+    for node in status.members().filter(|node| !node.reachable) {
         text += &format!(" Node {} cannot be reached.", node.node);
     }
     if let Some(ceremony) = status.ceremony() {
         text += &format!(" Ceremony: {} of {} shares.", ceremony.accepted.len(), ceremony.threshold);
     }
-    (open == all && open > 0, text)
+    (open == all && open > 0 && status.not_serving().is_none(), text)
 }
 
 fn ceremony(running: Option<&v1::Ceremony>) -> Markup {
@@ -118,12 +115,12 @@ fn nodes(status: Result<Status, Failure>) -> Result<Markup, Failure> {
     Ok(html! {
         (facts(&[
             ("Cluster", first.cluster),
-            ("Region", first.region),
             ("Opened by", opened_by),
             ("Lineage", hex::encode(first.lineage)),
         ]))
-        (table("Members", &head, members(&status).map(member), "No node knows of any members."))
+        (table("Members", &head, status.members().map(member), "No node knows of any members."))
         (table("Addresses that were asked", &["address", "node", "answer"], status.nodes.iter().map(endpoint_row).map(cells), ""))
+        @for link in status.broken_links() { p.alert { (link) } }
         (commands(&[
             ("Add a node", "claviger operator join NUMBER --ticket FILE".into()),
             ("Replace a lost node", "claviger operator replace --help".into()),

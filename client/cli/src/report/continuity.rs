@@ -17,8 +17,11 @@ fn replicas(facts: &Facts) -> Line {
     let answering = || facts.members.iter().filter(|node| node.reachable);
     let working = answering().filter(|node| node.votes && node.state() != v1::SealState::Uninitialized).count();
     let open = answering().filter(|node| node.state() == v1::SealState::Open).count();
+    // Nodes before 0.3.0 do not say whether they can answer.
+    let stuck = answering().filter(|node| node.state() == v1::SealState::Open && node.serving == Some(false)).count();
+    let stuck_note = if stuck == 0 { String::new() } else { format!(" Open nodes that cannot answer: {stuck}.") };
     let finding = format!(
-        "Voters that take part: {working} of {voters}. Nodes that are open: {open} of {}.",
+        "Voters that take part: {working} of {voters}. Nodes that are open: {open} of {}.{stuck_note}",
         facts.members.len()
     );
     let row = |node: &v1::NodeStatus| {
@@ -32,7 +35,7 @@ fn replicas(facts: &Facts) -> Line {
         ]
     };
     Line::new("replicas", "The cluster can lose a node", ["", "A.8.14", "A1.2", "", "32(1)(b)"])
-        .found(working > voters / 2 + 1 && open > 1, finding)
+        .found(working > voters / 2 + 1 && open - stuck > 1, finding)
         .command("claviger operator status")
         .details(&["node", "votes", "state", "location", "release"], facts.members.iter().map(row))
 }

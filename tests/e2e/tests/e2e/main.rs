@@ -28,6 +28,7 @@ mod seals;
 mod search;
 mod security_keys;
 mod snapshots;
+mod status;
 mod tour;
 mod unusual;
 mod version;
