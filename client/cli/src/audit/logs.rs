@@ -2,9 +2,10 @@
 
 use crate::display::names;
 use crate::failure::Failure;
-use claviger_client::{Client, Endpoint, v1};
+use claviger_client::{Client, Endpoint, Error, v1};
 use futures_util::future::join_all;
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 /// One search, at every node in `--addr`.
 pub struct Logs {
@@ -30,7 +31,7 @@ impl Uncovered {
         match self.missing.is_empty() {
             true => Ok(()),
             false => Err(Failure::new(format!("this answer is incomplete: {}", self.missing.join("; ")))
-                .next("name every member in --addr or CLAVIGER_ADDR, and no node that has left; ask again when all of them answer")),
+                .next("name every member in --addr or CLAVIGER_ADDR; ask again when all of them answer")),
         }
     }
 }
@@ -39,6 +40,14 @@ impl Logs {
     /// Fails only if no node answers.
     pub async fn search(client: &Client, search: v1::AuditSearch) -> Result<Logs, Failure> {
         let mut logs: Vec<Log> = client.each().into_iter().map(|(endpoint, node)| Log::new(endpoint, node)).collect();
+        // A long search may take its whole deadline. Only nodes that accept no connection are given up early.
+        let first = client.ask_each(Duration::MAX, |node| {
+            let search = search.clone();
+            async move { node.search_audit(search).await }
+        });
+        for (log, (_, found)) in logs.iter_mut().zip(first.await) {
+            log.accept(found);
+        }
         join_all(logs.iter_mut().map(|log| log.read_on(&search))).await;
         if logs.iter().all(|log| log.failure.is_some()) {
             let failure = logs.into_iter().find_map(|log| log.failure);
@@ -84,8 +93,7 @@ impl Logs {
         };
         let (left, present): (Vec<_>, Vec<_>) =
             members.iter().partition(|member| member.wanted() == v1::MemberRole::Retired);
-        let unasked: Vec<&u64> =
-            left.iter().map(|member| &member.node).filter(|node| !self.nodes.contains(*node)).collect();
+        let unasked: Vec<&u64> = left.iter().map(|member| &member.node).filter(|node| !is_whole(node)).collect();
         let retired = (!unasked.is_empty()).then(|| {
             let nodes = numbered(unasked.into_iter());
             format!("{nodes} left the cluster: what was recorded there is not in this answer, but in the files audit-* on that disk")
@@ -94,7 +102,10 @@ impl Logs {
         if !silent.is_empty() {
             missing.push(format!("records of {} are missing", numbered(silent.into_iter())));
         }
-        missing.extend(failed.iter().map(|(log, failure)| format!("{}: {}", log.endpoint, failure.message)));
+        // A silent address cannot say whose it is. But if every member has answered at another one, it hides no member's records.
+        if !missing.is_empty() {
+            missing.extend(failed.iter().map(|(log, failure)| format!("{}: {}", log.endpoint, failure.message)));
+        }
         Uncovered { retired, missing }
     }
 }
@@ -128,20 +139,24 @@ impl Log {
     async fn read_on(&mut self, search: &v1::AuditSearch) {
         while self.records.is_empty() && !self.ended {
             let ask = v1::AuditSearch { page_token: self.page_token.clone(), ..search.clone() };
-            let found = self.client.search_audit(ask).await.map_err(Failure::from);
-            let found = found.and_then(|(records, searched)| {
-                let searched = searched.ok_or_else(too_old)?;
-                if self.node == 0 || self.node == searched.node { Ok((records, searched)) } else { Err(other_node()) }
-            });
-            match found {
-                Ok((records, searched)) => {
-                    self.records = records.into();
-                    (self.node, self.page_token) = (searched.node, searched.next_page_token);
-                    self.looked_at += searched.pages;
-                    self.ended = self.page_token.is_empty();
-                }
-                Err(failure) => (self.failure, self.ended) = (Some(failure), true),
+            let found = self.client.search_audit(ask).await;
+            self.accept(found);
+        }
+    }
+
+    fn accept(&mut self, found: Result<(Vec<v1::AuditPage>, Option<v1::AuditSearched>), Error>) {
+        let found = found.map_err(Failure::from).and_then(|(records, searched)| {
+            let searched = searched.ok_or_else(too_old)?;
+            if self.node == 0 || self.node == searched.node { Ok((records, searched)) } else { Err(other_node()) }
+        });
+        match found {
+            Ok((records, searched)) => {
+                self.records = records.into();
+                (self.node, self.page_token) = (searched.node, searched.next_page_token);
+                self.looked_at += searched.pages;
+                self.ended = self.page_token.is_empty();
             }
+            Err(failure) => (self.failure, self.ended) = (Some(failure), true),
         }
     }
 }

@@ -53,6 +53,11 @@ fn a_search_asks_all_nodes_and_names_the_one_that_is_away() {
         assert!(csv.starts_with("time,node,") && csv.lines().count() == 3, "{csv}");
         let refused = auditor.run(&["--output", "csv", "role", "list"]).unwrap();
         assert!(refused.code == 1 && refused.stderr.contains("audit search"), "{}", refused.stderr);
+
+        // Its address stays in the list.
+        cluster.tool(&cluster.administrator).must(&["operator", "remove", "2"]).unwrap();
+        let (records, said) = search(&auditor, &uses, 0);
+        assert!(nodes(&records) == BTreeSet::from([1, 3]) && said.contains("node 2 left the cluster"), "{said}");
     });
 }
 
