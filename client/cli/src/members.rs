@@ -20,7 +20,7 @@ mod retirement;
 mod switch;
 
 use retirement::{confirm_node, is_not_the_last_open, retired, voters_left};
-use switch::Switch;
+use switch::{Switch, unchanged};
 
 pub const MEMBERS_EXAMPLES: &str = "\
 Shows every node. `wanted` is the role that the node should have, `is` its role in Raft's membership now.
@@ -95,6 +95,9 @@ pub struct Promote {
     /// Voters that become learners in the same step.
     #[arg(long, value_name = "N", value_delimiter = ',')]
     in_place_of: Vec<u64>,
+    /// Move the votes without asking, even if only one node votes afterwards.
+    #[arg(long)]
+    yes: bool,
     /// How long to wait until it votes.
     #[command(flatten)]
     patience: Patience,
@@ -238,11 +241,13 @@ pub async fn promote(ask: &Promote, settings: &Settings, out: &Out) -> Result<Re
     let (node, in_place_of) = match (&ask.nodes[..], &ask.in_place_of[..]) {
         ([node], []) => (*node, None),
         ([node], [other]) => (*node, Some(*other)),
-        (come, go) => return Switch { come, go }.run(&client, &ask.patience, out).await,
+        (come, go) => return Switch { come, go }.run(&client, ask.yes, &ask.patience, out).await,
     };
+    let before = client.newest_cluster_status().await?;
+    let changed = !votes(&before, node) || before.moving;
     let status = vote(&client, node, in_place_of, &ask.patience, out).await?;
-    let text = format!("node {node} votes");
-    Ok(Report::new(json!({ "node": node, "roster_epoch": status.roster_epoch }), text))
+    let text = format!("node {node} votes{}", if changed { String::new() } else { unchanged(&ask.in_place_of) });
+    Ok(Report::new(json!({ "node": node, "roster_epoch": status.roster_epoch, "changed": changed }), text))
 }
 
 async fn vote(
@@ -429,6 +434,7 @@ pub fn member_state(node: &v1::NodeStatus) -> &'static str {
         (_, false) if node.refuses => "answers, but refuses the node that was asked",
         (_, false) => "unreachable",
         (_, true) if node.votes && node.state() == v1::SealState::Uninitialized => "wiped: replace it",
+        (_, true) if node.state() == v1::SealState::Open && node.serving == Some(false) => "open, cannot answer",
         (_, true) => seal_state(node.state),
     }
 }

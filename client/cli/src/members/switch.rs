@@ -2,7 +2,7 @@
 
 use super::retirement::few_voters;
 use super::{LOOK_EACH, Patience, caught_up, find, votes};
-use crate::confirm::confirm_at_terminal;
+use crate::confirm::{confirm, confirm_at_terminal};
 use crate::failure::Failure;
 use crate::output::{Out, Report};
 use claviger_client::Client;
@@ -19,7 +19,13 @@ pub(super) struct Switch<'a> {
 
 impl Switch<'_> {
     /// Waits until the new voters have caught up, changes the voters, and waits until the change is complete and a voter leads.
-    pub(super) async fn run(&self, client: &Client, patience: &Patience, out: &Out) -> Result<Report, Failure> {
+    pub(super) async fn run(
+        &self,
+        client: &Client,
+        yes: bool,
+        patience: &Patience,
+        out: &Out,
+    ) -> Result<Report, Failure> {
         let since = Instant::now();
         let (status, done) = loop {
             let status = client.newest_cluster_status().await?;
@@ -32,8 +38,16 @@ impl Switch<'_> {
         };
         if !done {
             let after = self.voters(&status).len();
-            if let Some(few) = few_voters(after).filter(|_| after < FEW) {
-                confirm_at_terminal(&few, "move the votes")?;
+            match few_voters(after).filter(|_| after < FEW && !yes) {
+                Some(_) if after == 1 => confirm(
+                    &format!(
+                        "only {} would vote: if its disk fails, the cluster stops and keys may be lost",
+                        list(self.come)
+                    ),
+                    "move the votes",
+                )?,
+                Some(few) => confirm_at_terminal(&few, "move the votes")?,
+                None => {}
             }
             let come = list(self.come);
             out.progress(&format!("waiting for {come} to catch up; nothing changes before"))?;
@@ -47,10 +61,12 @@ impl Switch<'_> {
                 self.come.iter().all(|node| votes(status, *node)) && !self.go.iter().any(|node| votes(status, *node));
             voted && !status.moving && votes(status, status.leader)
         };
+        let changed = !done || !moved(&status);
         let status =
             patience.until(client, &format!("still waiting for the vote of {}", list(self.come)), moved).await?;
         let voters: Vec<u64> = self.voters(&status).into_iter().collect();
-        let json = json!({ "nodes": self.come, "voters": voters, "leader": status.leader, "roster_epoch": status.roster_epoch });
+        let json = json!({ "nodes": self.come, "voters": voters, "leader": status.leader, "roster_epoch": status.roster_epoch, "changed": changed });
+        let note = if changed { String::new() } else { unchanged(self.go) };
         let few = few_voters(voters.len()).map(|few| format!("\n{few}")).unwrap_or_default();
         let sealed = status.nodes.iter().filter(|one| voters.contains(&one.node) && one.state() != SealState::Open);
         let sealed: Vec<u64> = sealed.map(|one| one.node).collect();
@@ -58,7 +74,7 @@ impl Switch<'_> {
             true => String::new(),
             false => format!("\nnot open: {}; open them before you switch others off", list(&sealed)),
         };
-        Ok(Report::new(json, format!("{} vote, and node {} leads{few}{sealed}", list(&voters), status.leader)))
+        Ok(Report::new(json, format!("{} vote, and node {} leads{note}{few}{sealed}", list(&voters), status.leader)))
     }
 
     /// True if a learner that should become a voter does not answer.
@@ -110,6 +126,15 @@ impl Switch<'_> {
             None => Ok(false),
         }
     }
+}
+
+/// The line that follows if the votes were already as the command asks. `go` are the nodes after `--in-place-of`.
+pub(super) fn unchanged(go: &[u64]) -> String {
+    let hint = match go {
+        [] => String::new(),
+        go => format!(". To give the votes to {}, exchange the two lists", list(go)),
+    };
+    format!("\nnothing was changed: the votes were like this already{hint}")
 }
 
 /// True if a node may run a release that cannot change several voters at once.

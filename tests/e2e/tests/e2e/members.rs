@@ -347,6 +347,12 @@ fn all_votes_move_to_other_nodes_and_back_and_no_write_is_lost() {
             let gap = gap_ms(&read(&worker.journal).unwrap(), since).unwrap();
             assert!(gap < SWITCH_MS_MAX, "{come} in the place of {go}: {gap} ms without an answer");
         }
+        for (come, go) in [("4,5,6", "1,2,3"), ("4", "1")] {
+            let said = operator(&cluster, &["promote", come, "--in-place-of", go]);
+            assert!(said.contains("nothing was changed") && said.contains("exchange the two lists"), "{said}");
+        }
+        let said = refused(&cluster, &["promote", "1", "--in-place-of", "4,5,6"]);
+        assert!(said.contains("only node 1 would vote") && said.contains("--yes"), "{said}");
         let journal = read(&worker.stop().await.unwrap()).unwrap();
         // What those have that vote now is all that there is.
         for id in [1, 2, 3] {
