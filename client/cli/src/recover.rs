@@ -92,7 +92,7 @@ pub async fn begin(ask: &Recover, settings: &Settings) -> Result<Report, Failure
         return Err(Failure::new(why).next("install this release on it, or leave --with out"));
     }
     let recovery = answer.recovery.unwrap_or_default();
-    let shown = shown(&mandate, &proven.chain, &recovery)?;
+    let shown = shown(&mandate, &proven.chain, &recovery, &ask_location(&node).await)?;
     let how = "each custodian: claviger custodian consent SHARE_FILE --identity FILE --addr";
     let (progress, digest) = (progress(&recovery), mandate.digest());
     let text = format!("{}\n{progress}\n{how} {endpoint} --mandate {digest}", shown.text);
@@ -114,7 +114,7 @@ pub async fn consent(
     let v1::GetRecoveryResponse { recovery, proof } = node.recovery().await.map_err(not_asked)?;
     let asked = v1::BeginRecoveryResponse { recovery, proof };
     let (mandate, proven) = proven(&asked, Some(&opened))?;
-    let mut shown = shown(&mandate, &proven.chain, &asked.recovery.unwrap_or_default())?;
+    let mut shown = shown(&mandate, &proven.chain, &asked.recovery.unwrap_or_default(), &ask_location(&node).await)?;
     // A rehearsal loses no data.
     if !mandate.is_rehearsal() && proven.stand().map_or(Ok(true), |stand| stand.is_behind(identity))? {
         shown.text += BEHIND;
@@ -246,7 +246,18 @@ struct Shown {
     text: String,
 }
 
-fn shown(mandate: &RecoveryGrant, chain: &ConfigChain, recovery: &v1::Recovery) -> Result<Shown, Failure> {
+/// Where the node stands, by its own word; empty if it does not say. The `region` of the genesis is the same for all nodes.
+async fn ask_location(node: &Client) -> String {
+    let status = node.cluster_status().await.unwrap_or_default();
+    status.nodes.into_iter().find(|one| one.node == status.node).map(|own| own.location).unwrap_or_default()
+}
+
+fn shown(
+    mandate: &RecoveryGrant,
+    chain: &ConfigChain,
+    recovery: &v1::Recovery,
+    location: &str,
+) -> Result<Shown, Failure> {
     let genesis = chain.signed_genesis().map(|founding| &founding.genesis);
     let (cluster, region) = genesis.map(|g| (g.cluster.to_string(), g.region.to_string())).unwrap_or_default();
     let survivor = &mandate.survivor;
@@ -295,8 +306,12 @@ fn shown(mandate: &RecoveryGrant, chain: &ConfigChain, recovery: &v1::Recovery) 
         .iter()
         .map(|one| json!({ "node": one.node, "address": one.address, "answer": one.answer }))
         .collect();
+    let place = match location {
+        "" => String::new(),
+        location => format!("\nlocation    {}, as the node says", location.escape_debug()),
+    };
     let text = format!(
-        "{purpose}mandate     {}\ncluster     {cluster}, {region}\nlineage     {}\n            read aloud {}\nasked by    {}\ngeneration  {}\ncontinues   node {} {beside}, disk {}\n\
+        "{purpose}mandate     {}\ncluster     {cluster}\nlineage     {}\n            read aloud {}\nasked by    {}\ngeneration  {}\ncontinues   node {} {beside}, disk {}{place}\n\
          data        {state}\nleave       {left}\nuntil       {}{asked}{unasked}",
         mandate.digest(),
         mandate.lineage,
@@ -311,7 +326,7 @@ fn shown(mandate: &RecoveryGrant, chain: &ConfigChain, recovery: &v1::Recovery) 
         "digest": mandate.digest().to_string(), "lineage": mandate.lineage.to_string(), "opener": mandate.opener.to_string(), "cluster": cluster, "region": region,
         "generation": mandate.generation, "node": survivor.node.0, "disk": survivor.disk.to_string(), "ground": ground,
         "leave": leave, "stay": stay, "unasked": recovery.unasked, "expires_ms": mandate.expires.0, "rehearsal": mandate.is_rehearsal(),
-        "revision": recovery.revision, "missing_entries": recovery.missing_entries, "answers": answers,
+        "revision": recovery.revision, "missing_entries": recovery.missing_entries, "answers": answers, "location": location,
     });
     Ok(Shown { json, text })
 }

@@ -230,7 +230,7 @@ fn report(path: &Path, inspected: &Inspected) -> Report {
         format!("{threshold} of {holders} shares of epoch {epoch}{}", beside_shares(slots))
     });
     let text = format!(
-        "cluster     {cluster}, {region}\nimage       {}\nlineage     {}\ngeneration  {}, {}\nrevision    {}\n\
+        "cluster     {cluster}, founded in region {region}\nimage       {}\nlineage     {}\ngeneration  {}, {}\nrevision    {}\n\
          time        {}, by cluster time, which moves once a minute\nstate hash  {}\n            {}\nholds       {counted} records, {} bytes\n\
          members     {}\nsigned by   node {}\nopened by   {opened_by}\n\
          restore     onto a new host with new certificates and a node number above {}; its [peers] names where these members listened",

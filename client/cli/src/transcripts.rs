@@ -140,7 +140,7 @@ fn report(transcripts: &Transcripts, wanted: Option<&Named>) -> Result<Report, F
         "deeds": deeds.iter().map(deed_json).collect::<Vec<_>>(), "duties": transcripts.duties,
     });
     let text = format!(
-        "cluster {}, region {}\nlineage {lineage}\n\n{}\nThe custodians' duties:\n  \"{}\"\n",
+        "cluster {}, founded in region {}\nlineage {lineage}\n\n{}\nThe custodians' duties:\n  \"{}\"\n",
         genesis.cluster,
         genesis.region,
         table(&["time", "what", "who"], &rows),

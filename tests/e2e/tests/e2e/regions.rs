@@ -102,6 +102,14 @@ async fn lose_a_region_during_a_switch(purpose: &str, lost: [u64; 3], left: [u64
     cluster.nodes.sort_by_key(|node| node.id() != survivor);
     let stay: Vec<u64> = left.into_iter().filter(|node| *node != survivor).collect();
     let digest = recovery::request(&cluster, survivor, &stay).unwrap();
+    let others = format!("{},{}", stay[0], stay[1]);
+    let shown =
+        cluster.tool_at(survivor, &cluster.administrator).unwrap().must(&["operator", "recover", "--with", &others]);
+    let location = &status.nodes.iter().find(|node| node.node == survivor).unwrap().location;
+    assert!(
+        shown.unwrap().text().contains(&format!("\nlocation    {location},")),
+        "a mandate says where its node stands"
+    );
     for who in &cluster.custodians[..THRESHOLD] {
         recovery::sign(&cluster, survivor, who, &cluster.share(who), &digest).unwrap();
     }
