@@ -16,6 +16,8 @@ import yaml
 TOP = pathlib.Path(__file__).resolve().parent.parent
 # What Prometheus says of a scrape itself.
 PROMETHEUS_OWN = {"up", "scrape_duration_seconds", "ALERTS"}
+# The alerts that fire only while the cluster cannot answer.
+OUTAGE_ALERTS = {"ClavigerClusterDown", "ClavigerMajorityUnreachable", "ClavigerClusterSealed", "ClavigerNoLeader"}
 # What a query of the dashboard is filled in with.
 VARIABLES = {"$__rate_interval": "5m", "$cluster": ".*", "$instance": ".*"}
 
@@ -128,15 +130,25 @@ def check_compose(place, compose):
             if not (folder / file).is_file():
                 wrong(place, f"{name}: there is no file {file}")
         check_variables(place, service["environment"])
+        check_probe(place, service["healthcheck"]["test"])
     check_certificates("deploy/docker/README.md", "deploy/three-hosts/clavigerd.toml")
 
 
-def check_kubernetes(place, node):
+def check_probe(place: str, command: list[str]) -> None:
+    if "--ready" not in command:
+        wrong(place, "without --ready, the probe follows the cluster and not its own node")
+
+
+def check_kubernetes(place, node, cluster):
     """Names that Kubernetes does not compare: a pod whose names do not fit stays without address, volume or certificates."""
     pod = node["spec"]["template"]
     container = pod["spec"]["containers"][0]
     check_variables(place, [v["name"] for v in container["env"] if not v["name"].startswith("CLAVIGERD_")])
     check_certificates("docs/kubernetes.md", "deploy/kubernetes/clavigerd.toml")
+    check_probe(place, container["readinessProbe"]["exec"]["command"])
+    services = {service["metadata"]["name"]: service["spec"] for service in cluster if service["kind"] == "Service"}
+    if not services[node["spec"]["serviceName"]].get("publishNotReadyAddresses"):
+        wrong(place, "peers and custodians cannot reach a node that is not ready")
     toml = text("deploy/kubernetes/clavigerd.toml")
     address = f'{node["metadata"]["name"]}-0.{node["spec"]["serviceName"]}:7002'
     for number in "123":
@@ -174,15 +186,18 @@ def main(promtool):
     known = metrics | PROMETHEUS_OWN | {rule["record"] for rule in rules if "record" in rule}
     named = [(rule.get("alert") or rule["record"], rule["expr"]) for rule in rules]
     check_queries("deploy/prometheus/claviger.rules.yml", named, known, outcomes)
-    for alert in (rule["alert"] for rule in rules if "alert" in rule):
-        if alert not in text("deploy/prometheus/claviger.rules.test.yml"):
-            wrong("deploy/prometheus/claviger.rules.test.yml", f"{alert} is not seen firing")
+    tests = text("deploy/prometheus/claviger.rules.test.yml") + text("deploy/prometheus/claviger.availability.test.yml")
+    for alert in (rule for rule in rules if "alert" in rule):
+        if alert["alert"] not in tests:
+            wrong("deploy/prometheus/claviger.rules.test.yml", f"{alert['alert']} is not seen firing")
+        if (alert["labels"]["severity"] == "critical") != (alert["alert"] in OUTAGE_ALERTS):
+            wrong("deploy/prometheus/claviger.rules.yml", f"{alert['alert']}: an alert is critical exactly if it means an outage")
 
     queries = list(queries_of(files["deploy/grafana/claviger.json"]))
     check_queries("deploy/grafana/claviger.json", queries, known, outcomes)
     check_syntax(promtool, "deploy/grafana/claviger.json", queries)
     check_compose("deploy/docker/compose.yml", files["deploy/docker/compose.yml"])
-    check_kubernetes("deploy/kubernetes/node.yml", files["deploy/kubernetes/node.yml"])
+    check_kubernetes("deploy/kubernetes/node.yml", files["deploy/kubernetes/node.yml"], files["deploy/kubernetes/cluster.yml"])
 
     for mistake in mistakes:
         print(mistake, file=sys.stderr)

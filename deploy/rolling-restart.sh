@@ -114,7 +114,7 @@ call_custodians() {
 
 look() {
   local code=0
-  # Exit status 2: a node is sealed. 3: no majority. Both print a status. 1: no node answered, and the message says why.
+  # Exit status 2: a node is sealed. 3: no node can answer. Both print a status. 1: no node answered, and the message says why.
   status=$(claviger operator status --output json 2>&1) || code=$?
   silence=
   case $code:$status in
@@ -138,8 +138,12 @@ trouble() {
     elif .cluster.leader == 0 then "there is no leader"
     else [ (.cluster.nodes[] | select(.wanted != "retired") | if .reachable | not then "node \(.node) is unreachable"
                                elif .state != "open" then "node \(.node) is \(.state)"
+                               elif .serving == false then "node \(.node) cannot answer (\(.not_serving_reason))"
                                else empty end),
-           (.endpoints[] | select(.error) | "\(.endpoint): \(.error)") ] | first // empty
+           (.endpoints[] | select(.no_member | not) | if .error then "\(.endpoint): \(.error)"
+                           elif .seal.serving == false then "node \(.seal.node) cannot answer (\(.seal.not_serving_reason))"
+                           elif .cannot_reach | length > 0 then "node \(.seal.node) cannot reach node \(.cannot_reach[0])"
+                           else empty end) ] | first // empty
     end'
 }
 

@@ -91,6 +91,15 @@ is "nor is a node that is away" "nothing is restarted: node 3 is unreachable / "
 begin . '.cluster.nodes += [{node: 4, wanted: "retired", state: "sealed", applied_index: 9, reachable: false}]'
 is "one that was removed is not waited for" "nodes 1 2 3 can be restarted / " "$(play -n "${all[@]}")"
 
+begin . '.cluster.nodes[2] += {serving: false, not_serving_reason: "behind"}'
+is "an open node that cannot answer stops it" "nothing is restarted: node 3 cannot answer (behind) / " "$(WAIT=1 play 1=unit:node-1)"
+
+begin . '.endpoints[0] += {cannot_reach: [3], seal: {node: 2}}'
+is "a broken link stops it" "nothing is restarted: node 2 cannot reach node 3 / " "$(WAIT=1 play 1=unit:node-1)"
+
+begin . '.endpoints += [{endpoint: "b:1", error: "timed out while connecting", no_member: true}]'
+is "the address of a retired node does not" "nodes 1 2 3 can be restarted / " "$(play -n "${all[@]}")"
+
 begin . '.cluster.leader = 0'
 is "nor a cluster without a leader" "nothing is restarted: there is no leader / " "$(WAIT=1 play 1=unit:node-1)"
 

@@ -21,11 +21,11 @@ x-node: &node
     CLAVIGER_CA: /etc/claviger/tls/callers-ca.pem
     CLAVIGER_CERT: /etc/claviger/tls/health.pem
     CLAVIGER_KEY_FILE: /etc/claviger/tls/health.key
-  # Healthy is open: 0. A sealed node (2) and a silent one (1) are unhealthy; nothing restarts a node for that.
+  # Healthy means that this node can answer. Nothing restarts an unhealthy node, and it keeps its name and its ports.
   healthcheck:
-    test: [CMD, /usr/bin/claviger, operator, status, --deadline-ms, "5000"]
-    interval: 1m
-    timeout: 10s
+    test: [CMD, /usr/bin/claviger, operator, status, --ready, --deadline-ms, "1500"]
+    interval: 2s
+    timeout: 4s
     retries: 2
     start_period: 2m
 

@@ -1,6 +1,6 @@
 # What all nodes share. docs/kubernetes.md says how to begin.
 
-# For programs: the nodes that are open.
+# For programs: the nodes that can answer.
 apiVersion: v1
 kind: Service
 metadata:
@@ -11,7 +11,7 @@ spec:
   ports:
     - { name: callers, port: 7001 }
 ---
-# A name for each node, such as claviger-1-0.claviger-nodes. Sealed nodes have one too: they replicate, and custodians open them.
+# A name for each node, such as claviger-1-0.claviger-nodes. Nodes that are not ready have one too: peers and custodians need it.
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,7 +25,7 @@ spec:
     - { name: callers, port: 7001 }
     - { name: peers, port: 7002 }
 ---
-# A sealed node counts as unavailable. So nothing evicts the next node before the last one is open again.
+# A node that is sealed or cut off counts as unavailable. So nothing evicts the next node before the last one answers again.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

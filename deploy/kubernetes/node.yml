@@ -56,11 +56,11 @@ spec:
           ports:
             - { name: callers, containerPort: 7001 }
             - { name: peers, containerPort: 7002 }
-          # Ready is open. There is no liveness probe: it would restart sealed nodes, which only seals them again.
+          # Ready means that this node can answer. There is no liveness probe: a restart would only seal the node.
           readinessProbe:
-            exec: { command: [claviger, operator, status, --deadline-ms, "5000"] }
-            periodSeconds: 15
-            timeoutSeconds: 10
+            exec: { command: [claviger, operator, status, --ready, --deadline-ms, "1500"] }
+            periodSeconds: 2
+            timeoutSeconds: 4
             failureThreshold: 2
           resources:
             requests: { cpu: 500m, memory: 1Gi }
