@@ -121,7 +121,7 @@ pub enum NodeRole {
 pub struct Ports {
     pub grpc: u16,
     pub peers: u16,
-    /// Plain HTTP, reachable from every host.
+    /// Plain HTTP, reachable from the observer.
     pub metrics: u16,
     pub transit: u16,
     pub kmip: u16,

@@ -285,7 +285,7 @@ async fn unflip(grounds: &mut Grounds, place: DamageTarget, file: &Path, offset:
 
 impl DamageTarget {
     /// The largest file of its kind: the one that most rests on.
-    fn file(self, data: &Path) -> Result<PathBuf> {
+    pub fn file(self, data: &Path) -> Result<PathBuf> {
         let (folder, mine): (_, fn(&str) -> bool) = match self {
             DamageTarget::Table => ("tables", |name| name.ends_with(".sst")),
             DamageTarget::WriteAhead => ("tables", |name| name.ends_with(".log")),
@@ -330,12 +330,13 @@ impl DamageTarget {
 }
 
 /// A place in the first half of a file.
-fn somewhere_early(file: &Path, lots: &mut Lots) -> Result<u64> {
+pub fn somewhere_early(file: &Path, lots: &mut Lots) -> Result<u64> {
     let length = fs::metadata(file).about(file.display())?.len();
     Ok(length / 8 + lots.below(length * 3 / 8))
 }
 
-fn flip_at(file: &Path, offset: u64) -> Result<()> {
+/// Flips one bit. A second call restores it.
+pub fn flip_at(file: &Path, offset: u64) -> Result<()> {
     let opened = OpenOptions::new().read(true).write(true).open(file).about(file.display())?;
     let mut byte = [0];
     opened.read_exact_at(&mut byte, offset).about(file.display())?;

@@ -16,7 +16,7 @@ pub fn missing() -> Vec<String> {
     if !rustix::process::geteuid().is_root() {
         missing.push("root: file systems are mounted, and their power is cut".into());
     }
-    for (program, package) in PROGRAMS.iter().filter(|(program, _)| !found(program)) {
+    for (program, package) in PROGRAMS.iter().filter(|(program, _)| !is_installed(program)) {
         missing.push(format!("{program}, of the package {package}"));
     }
     if missing.is_empty() {
@@ -25,7 +25,8 @@ pub fn missing() -> Vec<String> {
     missing
 }
 
-fn found(program: &str) -> bool {
+/// True if `program` is on the [`search_path`].
+pub fn is_installed(program: &str) -> bool {
     std::env::split_paths(&search_path()).any(|folder| folder.join(program).is_file())
 }
 

@@ -5,8 +5,10 @@ use super::rights::search_path;
 use claviger_harness::error::{About, HarnessError, Result};
 use claviger_harness::folder::Folder;
 use claviger_harness::pki::path;
+use rustix::fs::FallocateFlags;
 use rustix::ioctl::{Setter, ioctl};
 use std::fs::{self, File};
+use std::io::{Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Barrier;
@@ -31,7 +33,11 @@ pub struct Volume {
 impl Volume {
     /// Makes one in a folder, which unmounts it should we be killed, and mounts it.
     pub fn create(folder: &Folder, name: &str, megabytes: u64) -> Result<Volume> {
-        let (image, point) = (folder.join(format!("{name}.ext4")), folder.join(format!("mounts/{name}")));
+        Volume::create_at(folder.join(format!("{name}.ext4")), folder.join(format!("mounts/{name}")), megabytes)
+    }
+
+    /// Creates one in the file `image`, and mounts it at `point`.
+    pub fn create_at(image: PathBuf, point: PathBuf, megabytes: u64) -> Result<Volume> {
         fs::create_dir_all(&point).about(point.display())?;
         File::create(&image).and_then(|file| file.set_len(megabytes << 20)).about(image.display())?;
         must(Command::new("mkfs.ext4").args(["-q", "-F", path(&image)]))?;
@@ -71,7 +77,10 @@ impl Volume {
     /// Fills what is left of it.
     pub fn fill(&self) -> Result<()> {
         let mut ballast = File::create(self.ballast()).about("ballast")?;
-        let block = [0; 65_536];
+        // Allocating is much faster than writing. It fails too, when it has taken nearly all blocks.
+        rustix::fs::fallocate(&ballast, FallocateFlags::empty(), 0, fs::metadata(&self.image)?.len()).ok();
+        ballast.seek(SeekFrom::End(0))?;
+        let block = [0; 4_096];
         // Ends with "no space left", which is what is wanted.
         while std::io::Write::write_all(&mut ballast, &block).is_ok() {}
         Ok(())

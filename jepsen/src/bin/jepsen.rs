@@ -1,0 +1,50 @@
+//! `make jepsen`: real faults between real nodes, and checkers for what the clients saw.
+
+use clap::{Parser, Subcommand};
+use claviger_harness::Result;
+use claviger_harness::tale::say;
+use claviger_jepsen::checker::{self, Validity, Verdict};
+use claviger_jepsen::run::{RunArgs, run};
+use claviger_jepsen::workload::{self, ClientArgs};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+/// Tests a cluster under faults. Exits with 0 if the run is valid, 1 if it is invalid, 2 if that is unknown or it could not run.
+#[derive(Parser)]
+#[command(name = "jepsen")]
+struct Cli {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Subcommand)]
+enum Verb {
+    /// Start a cluster in network namespaces, cause faults under workloads, and check the history (needs root)
+    Run(RunArgs),
+    /// Check the folder of an earlier run again
+    Check { folder: PathBuf },
+    /// A process of a workload, which `run` starts on a client's host
+    #[command(hide = true)]
+    Client(ClientArgs),
+}
+
+fn main() -> ExitCode {
+    let outcome: Result<ExitCode> = match Cli::parse().verb {
+        Verb::Run(args) => run(&args).map(report),
+        Verb::Check { folder } => checker::check_folder(&folder).map(report),
+        Verb::Client(args) => workload::run_client(args).map(|()| ExitCode::SUCCESS),
+    };
+    outcome.unwrap_or_else(|error| {
+        eprintln!("jepsen: {error}");
+        ExitCode::from(2)
+    })
+}
+
+fn report(verdict: Verdict) -> ExitCode {
+    say(&verdict);
+    ExitCode::from(match verdict.validity {
+        Validity::Valid => 0,
+        Validity::Invalid => 1,
+        Validity::Unknown => 2,
+    })
+}

@@ -1,0 +1,164 @@
+//! The administrator and the custodians, who use the real command line on the observer's host as the runbooks say.
+
+use super::interrupt::{self, retry};
+use crate::run_folder::{NodeId, Run, now};
+use claviger_harness::pki::uri;
+use claviger_harness::tool::Ran;
+use claviger_harness::{About, HarnessError, Result};
+use serde::Deserialize;
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+pub const ADMINISTRATOR: &str = "root";
+pub const CUSTODIANS: [&str; 5] = ["ada", "ben", "cleo", "dan", "eve"];
+/// The first so many custodians open, approve and sign.
+pub const THRESHOLD: usize = 3;
+/// How long people repeat a command that fails. Longer than any fault that may be in force meanwhile.
+pub const PATIENCE: Duration = Duration::from_secs(90);
+/// A command that takes longer is killed.
+const COMMAND_SECONDS_MAX: &str = "60";
+
+/// Runs `claviger` in the folder that holds the people's files, and records each command in `logs/operator.log`.
+#[derive(Clone)]
+pub struct Operator {
+    run: Run,
+    home: PathBuf,
+}
+
+/// The part of `claviger operator status --output json` that the nemeses read.
+#[derive(Debug, Deserialize)]
+pub struct Status {
+    pub cluster: Option<ClusterStatus>,
+    pub endpoints: Vec<EndpointStatus>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct ClusterStatus {
+    /// 0 if there is none.
+    pub leader: NodeId,
+    pub nodes: Vec<MemberStatus>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct MemberStatus {
+    pub node: NodeId,
+    pub reachable: bool,
+    pub wanted: String,
+    pub applied_index: Option<u64>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct EndpointStatus {
+    pub seal: Option<SealStatus>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct SealStatus {
+    pub node: NodeId,
+    pub state: String,
+    pub generation: u64,
+}
+
+impl Status {
+    /// What the nodes that answered say about themselves.
+    pub fn seals(&self) -> impl Iterator<Item = &SealStatus> {
+        self.endpoints.iter().filter_map(|endpoint| endpoint.seal.as_ref())
+    }
+}
+
+impl Operator {
+    pub fn new(run: &Run, home: &Path) -> Operator {
+        Operator { run: run.clone(), home: home.to_owned() }
+    }
+
+    /// Runs `claviger` with the words of `line`, as `person`, with `nodes` as its addresses.
+    pub fn run_as(&self, person: &str, nodes: &[NodeId], line: &str) -> Result<Ran> {
+        interrupt::check()?;
+        let address = |id: &NodeId| Ok(format!("{}:{}", self.run.node(*id)?.host.ip, self.run.ports.grpc));
+        let addresses = nodes.iter().map(address).collect::<Result<Vec<_>>>()?.join(",");
+        let mut command = self.run.observer.command("timeout");
+        command.args(["--signal=KILL", COMMAND_SECONDS_MAX]).arg(&self.run.programs.claviger).args(line.split(' '));
+        command.current_dir(&self.home).env("HOME", &self.home).env_remove("XDG_CONFIG_HOME").stdin(Stdio::null());
+        if !nodes.is_empty() {
+            command.env("CLAVIGER_ADDR", &addresses).env("CLAVIGER_CA", &self.run.ca);
+            command.env("CLAVIGER_CERT", format!("pki/{person}.crt"));
+            command.env("CLAVIGER_KEY_FILE", format!("pki/{person}.key"));
+        }
+        let began = now();
+        let output = command.output().about("claviger")?;
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        let ran = Ran { code: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr };
+
+        let path = self.run.folder.join("logs/operator.log");
+        let mut log = OpenOptions::new().create(true).append(true).open(&path).about(path.display())?;
+        let (took_ms, code) = ((now() - began) / 1_000_000, ran.code);
+        writeln!(log, "{began} {person} at {nodes:?}: claviger {line}: exit {code} after {took_ms} ms")?;
+        log.write_all(ran.stderr.as_bytes())?;
+        Ok(ran)
+    }
+
+    /// The same, but any exit status other than 0 is an error.
+    pub fn require_as(&self, person: &str, nodes: &[NodeId], line: &str) -> Result<Ran> {
+        let ran = self.run_as(person, nodes, line)?;
+        match ran.code {
+            0 => Ok(ran),
+            code => Err(HarnessError::new(format!("claviger {line}: exit {code}: {}", ran.stderr.trim()))),
+        }
+    }
+
+    /// Runs a command as the administrator until it succeeds. If it waits for approval, the custodians give it.
+    pub fn administer(&self, nodes: &[NodeId], line: &str) -> Result<Ran> {
+        retry(PATIENCE, || {
+            let result = self.require_as(ADMINISTRATOR, nodes, line);
+            if let Some(request) = result.as_ref().err().and_then(|error| find_approval_request(&error.to_string())) {
+                for name in &CUSTODIANS[..THRESHOLD] {
+                    let line = format!("approval sign {request} --identity people/{name}.custodian --yes");
+                    self.run_as(name, nodes, &line)?;
+                }
+            }
+            result
+        })
+    }
+
+    /// The words of a custodian's command that takes their share and their private file.
+    pub fn custodian_line(name: &str, verb: &str) -> String {
+        format!("custodian {verb} shares/{name}.share --identity people/{name}.custodian")
+    }
+
+    /// One ceremony of `restarted.md`. The caller checks which nodes it has opened.
+    pub fn hold_ceremony(&self, nodes: &[NodeId], custodians: &[&str]) -> Result<Vec<Ran>> {
+        self.run_as(ADMINISTRATOR, nodes, "operator unseal")?;
+        custodians.iter().map(|name| self.run_as(name, nodes, &Operator::custodian_line(name, "offer"))).collect()
+    }
+
+    pub fn read_status(&self, nodes: &[NodeId]) -> Result<Status> {
+        let ran = self.run_as(ADMINISTRATOR, nodes, "operator status --output json --deadline-ms 3000")?;
+        serde_json::from_slice(&ran.stdout).about(format!("no status: {}", ran.stderr.trim()))
+    }
+
+    /// Founds the cluster with the default rules. It is still sealed then.
+    pub fn found_cluster(&self, voters: &[NodeId]) -> Result<()> {
+        let custodians = CUSTODIANS.map(|name| format!("--custodian people/{name}.custodian.pub")).join(" ");
+        let founder = uri("operator", ADMINISTRATOR);
+        let line = format!("operator init --threshold {THRESHOLD} --out shares --administrator {founder} {custodians}");
+        self.require_as(ADMINISTRATOR, voters, &line).map(drop)
+    }
+
+    /// Writes a join ticket for `node`, and returns its file.
+    pub fn write_ticket(&self, members: &[NodeId], node: NodeId) -> Result<PathBuf> {
+        self.administer(members, &format!("operator join {node} --ticket node{node}.ticket"))?;
+        let path = self.home.join(format!("node{node}.ticket"));
+        fs::metadata(&path).about(path.display())?;
+        Ok(path)
+    }
+}
+
+/// The number in a message such as "... waits for approval as request 6f1c...".
+fn find_approval_request(message: &str) -> Option<String> {
+    let numbers = message.split("request ").skip(1).filter_map(|rest| rest.get(..32));
+    numbers.into_iter().find(|number| number.bytes().all(|byte| byte.is_ascii_hexdigit())).map(str::to_owned)
+}

@@ -1,0 +1,187 @@
+//! Plays a schedule card by card, and records each fault in `faults.jsonl`.
+
+use super::Nemesis;
+use super::schedule::{CALM, Card, Schedule};
+use crate::lab::cluster::Cluster;
+use crate::lab::network::Network;
+use crate::lab::{interrupt, without};
+use crate::run_folder::{Fault, FaultClass, NodeId, now};
+use claviger_harness::tale::say;
+use claviger_harness::{About, HarnessError, Result};
+use rand::SeedableRng;
+use rand::seq::SliceRandom;
+use rand_chacha::ChaCha8Rng;
+use std::time::{Duration, Instant};
+
+/// Plays the schedule until its time is over.
+pub fn play_schedule(schedule: &Schedule, cluster: &mut Cluster, network: &Network) -> Result<()> {
+    let (run, started) = (cluster.run, Instant::now());
+    let reserved = schedule.recovery.as_ref().map_or(Duration::ZERO, Card::estimate_time);
+    let time_left = || schedule.duration.saturating_sub(reserved + started.elapsed());
+    interrupt::sleep(CALM)?;
+    for card in &schedule.cards {
+        let is_missing = run.missing_nemeses(&run.read_faults()?).contains(&card.nemesis.to_string());
+        let has_time = match is_missing {
+            true => schedule.may_overrun || !time_left().is_zero(),
+            false => card.hold + CALM <= time_left(),
+        };
+        if has_time && cluster.list_spares().len() >= card.nemesis.count_spares() {
+            play_card(card, cluster, network, started)?;
+        }
+    }
+    interrupt::sleep(time_left())?;
+    schedule.recovery.iter().try_for_each(|card| play_card(card, cluster, network, started))
+}
+
+fn play_card(card: &Card, cluster: &mut Cluster, network: &Network, started: Instant) -> Result<()> {
+    let leader = cluster.await_whole().about("the cluster is not whole, though no fault is in force")?;
+    let rng = ChaCha8Rng::seed_from_u64(card.seed);
+    let mut turn = Turn { cluster, network, card: *card, rng, leader, started, faults: Vec::new() };
+    if let Err(error) = card.nemesis.play(&mut turn) {
+        // The run ends now. The checkers must still know which faults were in force.
+        turn.record_faults(Some(now()))?;
+        return Err(HarnessError::new(format!("{}: {error}", card.nemesis)));
+    }
+    interrupt::sleep(CALM)
+}
+
+/// What a nemesis works with while it plays one card.
+pub(super) struct Turn<'t, 'c> {
+    pub cluster: &'t mut Cluster<'c>,
+    pub network: &'t Network,
+    pub card: Card,
+    pub rng: ChaCha8Rng,
+    /// The leader when the cluster was last whole.
+    pub leader: NodeId,
+    started: Instant,
+    /// The card's fault, and perhaps one that interferes with it.
+    faults: Vec<Fault>,
+}
+
+impl Turn<'_, '_> {
+    /// A record of a fault that begins now.
+    pub fn describe_fault(&self, nemesis: Nemesis, class: FaultClass, nodes: &[NodeId], description: String) -> Fault {
+        say(format_args!("{:>5} s  {nemesis}: {description}", self.started.elapsed().as_secs()));
+        Fault {
+            nemesis: nemesis.to_string(),
+            description,
+            class,
+            nodes: nodes.to_vec(),
+            clients: Vec::new(),
+            leader: Some(self.leader),
+            began: now(),
+            healed: 0,
+            recovered: None,
+            took_effect: false,
+            members: self.cluster.members().clone(),
+            disks: Vec::new(),
+            added: Vec::new(),
+            retired: Vec::new(),
+            recovery: None,
+        }
+    }
+
+    /// Notes that the card's fault begins now.
+    pub fn begin_fault(&mut self, class: FaultClass, nodes: &[NodeId], description: String) -> &mut Fault {
+        let fault = self.describe_fault(self.card.nemesis, class, nodes, description);
+        self.faults.insert_mut(0, fault)
+    }
+
+    /// The card's fault.
+    pub fn fault(&mut self) -> Result<&mut Fault> {
+        self.faults.first_mut().about("no fault has begun")
+    }
+
+    /// Adds a fault that interfered with the card's, and is healed.
+    pub fn add_disturbance(&mut self, fault: Fault) {
+        self.faults.push(fault);
+    }
+
+    /// Leaves the fault in force for the card's time.
+    pub fn hold_fault(&self) -> Result<()> {
+        interrupt::sleep(self.card.hold)
+    }
+
+    /// Notes that the card's fault is healed, and waits until the cluster is whole. If it does not get whole, the fault is
+    /// recorded so, and the run ends.
+    pub fn await_recovery(&mut self, took_effect: bool) -> Result<()> {
+        let fault = self.fault()?;
+        fault.took_effect = took_effect;
+        if fault.healed == 0 {
+            fault.healed = now();
+        }
+        let whole = self.cluster.await_whole();
+        interrupt::check()?;
+        if whole.is_err() {
+            self.record_faults(None)?;
+        }
+        self.leader = whole.about("the cluster did not recover")?;
+        let recovered = now();
+        self.faults.iter_mut().for_each(|fault| fault.recovered = Some(recovered));
+        Ok(())
+    }
+
+    /// Waits for the recovery, and records the fault.
+    pub fn end_fault(&mut self, took_effect: bool) -> Result<()> {
+        self.await_recovery(took_effect)?;
+        self.record_faults(None)
+    }
+
+    /// Writes the faults. Those that have not recovered get `otherwise` as the time of their recovery.
+    pub fn record_faults(&mut self, otherwise: Option<u64>) -> Result<()> {
+        for mut fault in std::mem::take(&mut self.faults) {
+            if !fault.took_effect {
+                say(format_args!("         {} had no effect", fault.nemesis));
+            }
+            if fault.healed == 0 {
+                fault.healed = otherwise.unwrap_or_else(now);
+            }
+            fault.recovered = fault.recovered.or(otherwise);
+            fault.members = self.cluster.members().clone();
+            self.cluster.run.append_fault(&fault)?;
+        }
+        Ok(())
+    }
+
+    pub fn voters(&self) -> Vec<NodeId> {
+        self.cluster.members().voters.clone()
+    }
+
+    pub fn members(&self) -> Vec<NodeId> {
+        self.cluster.members().all()
+    }
+
+    /// `count` of `nodes`, in ascending order.
+    pub fn pick(&mut self, nodes: &[NodeId], count: usize) -> Vec<NodeId> {
+        let mut picked = nodes.to_vec();
+        picked.shuffle(&mut self.rng);
+        picked.truncate(count);
+        picked.sort_unstable();
+        picked
+    }
+
+    pub fn pick_voter(&mut self) -> NodeId {
+        self.pick(&self.voters(), 1)[0]
+    }
+
+    pub fn pick_follower(&mut self) -> NodeId {
+        self.pick(&without(&self.voters(), &[self.leader]), 1)[0]
+    }
+
+    /// As many voters as the cluster can lose.
+    pub fn pick_minority(&mut self) -> Vec<NodeId> {
+        let voters = self.voters();
+        self.pick(&voters, (voters.len() - 1) / 2)
+    }
+
+    /// One voter more than the cluster can lose.
+    pub fn pick_majority(&mut self) -> Vec<NodeId> {
+        let voters = self.voters();
+        self.pick(&voters, voters.len() / 2 + 1)
+    }
+}
+
+/// "node 1" or "nodes 1,2".
+pub(super) fn name_nodes(nodes: &[NodeId]) -> String {
+    format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, crate::lab::join_ids(nodes))
+}

@@ -1,0 +1,177 @@
+//! One run from start to end: hosts, cluster, workloads, nemeses, the final state, and the verdict.
+
+use crate::checker::{self, Verdict};
+use crate::lab::cluster::Cluster;
+use crate::lab::network::{self, Network};
+use crate::lab::{interrupt, requirements, setup};
+use crate::nemesis::Nemesis;
+use crate::nemesis::schedule::Schedule;
+use crate::nemesis::turn::play_schedule;
+use crate::run_folder::{Programs, Run};
+use crate::workload::{self, Workload};
+use clap::ValueEnum;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use claviger_harness::folder::Folder;
+use claviger_harness::tale::say;
+use claviger_harness::tool::binary;
+use claviger_harness::{About, HarnessError, Result};
+use rustix::fs::Access;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// A run is ended after this time, whatever it is doing.
+const RUN_TIME_MAX: Duration = Duration::from_secs(30 * 60);
+/// Leaves five minutes for the set-up, the last fault and the checkers.
+const SCHEDULE_SECONDS_MAX: u64 = 25 * 60;
+const SCHEDULE_SECONDS_MIN: u64 = 10;
+/// How long the workloads go on after the calm of the last fault.
+const FINAL_CALM: Duration = Duration::from_secs(4);
+
+#[derive(clap::Args)]
+pub struct RunArgs {
+    /// Workloads, separated by commas, or `all`
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "all")]
+    workload: Vec<String>,
+    /// Nemeses or groups such as `partition`, separated by commas; `none`; or `all`: the seed chooses as many as fit the time
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "all")]
+    nemesis: Vec<String>,
+    /// How long faults are caused: seconds, or minutes as in `5m`; at most 25m
+    #[arg(long, default_value = "5m", value_parser = parse_time)]
+    time: Duration,
+    /// Chooses the topology, the faults and their victims [default: random]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// How many nodes vote [default: by the seed]
+    #[arg(long, value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|text| text.parse::<usize>()))]
+    nodes: Option<usize>,
+    /// With 2, three more nodes store everything in a far region [default: by the seed]
+    #[arg(long, value_parser = PossibleValuesParser::new(["1", "2"]).try_map(|text| text.parse::<usize>()))]
+    regions: Option<usize>,
+    /// The nodes' program [default: clavigerd beside this program]
+    #[arg(long, value_name = "PATH")]
+    clavigerd: Option<PathBuf>,
+    /// Where the run's folder is created
+    #[arg(long, value_name = "FOLDER", default_value = "target/jepsen")]
+    store: PathBuf,
+}
+
+/// Plays a run and checks it. An error means that there is no verdict.
+pub fn run(args: &RunArgs) -> Result<Verdict> {
+    let seed = args.seed.unwrap_or_else(|| rand::random::<u32>().into());
+    let schedule = Schedule::plan(seed, args.time, &args.nemesis, args.nodes, args.regions)?;
+    let workloads = parse_workloads(&args.workload)?;
+    let programs = find_programs(args.clavigerd.as_deref())?;
+    let missing = requirements::list_missing(&workloads, &schedule.nemeses);
+    if !missing.is_empty() {
+        let list = missing.join("\n  ");
+        return Err(HarnessError::new(format!("this machine lacks (`make setup` installs the programs):\n  {list}")));
+    }
+
+    let prefix = format!("jepsen{}x{:04x}", std::process::id(), rand::random::<u16>());
+    let watched = prefix.clone();
+    interrupt::watch(RUN_TIME_MAX, move || network::kill_processes(&watched))?;
+    let folder = create_folder(&args.store, seed)?;
+    let home = Folder::new("jepsen")?;
+    let mut run = setup::describe_run(&schedule, &workloads, programs, &prefix, folder, home.path());
+    say(format_args!(
+        "jepsen: seed {seed}, {} voters, {}, {} s, in {}\nnemeses: {}",
+        schedule.topology.voters,
+        if schedule.topology.regions == 1 { "one region" } else { "two regions" },
+        run.duration_seconds,
+        run.folder.display(),
+        if run.nemeses.is_empty() { "none".into() } else { run.nemeses.join(" ") },
+    ));
+
+    let outcome = play(&mut run, &schedule, &prefix, &home);
+    drop(home);
+    // An interrupt kills the hosts' processes, which causes other errors.
+    let outcome = interrupt::check().and(outcome);
+    if let Err(error) | Ok(Some(error)) = &outcome {
+        fs::write(run.folder.join("error.txt"), format!("{error}\n")).about("error.txt")?;
+    }
+    if let Some(error) = outcome? {
+        say(format_args!("jepsen: the run broke off: {error}"));
+    }
+    let verdict = checker::check_folder(&run.folder)?;
+    say(format_args!("jepsen: seed {seed}, in {}", run.folder.display()));
+    Ok(verdict)
+}
+
+/// Fails if the workloads never started. A later error is returned as a value, because there is a history to check.
+fn play(run: &mut Run, schedule: &Schedule, prefix: &str, home: &Folder) -> Result<Option<HarnessError>> {
+    // The nodes log into the run's folder, which outlives `home`.
+    fs::remove_dir(home.join("logs"))?;
+    std::os::unix::fs::symlink(run.folder.join("logs"), home.join("logs"))?;
+    let needs_delay = schedule.topology.regions == 2 || schedule.nemeses.contains(&Nemesis::PacketDelay);
+    let network = Network::create(prefix, run, needs_delay).about("cannot create the network")?;
+    run.secrets = setup::write_files(run, home.path())?;
+    run.write()?;
+    let mut cluster = Cluster::create(run, home, &schedule.nemeses).about("cannot start the cluster")?;
+
+    let workloads = workload::start(run).about("cannot start the workloads")?;
+    let played = play_schedule(schedule, &mut cluster, &network).and_then(|()| interrupt::sleep(FINAL_CALM));
+    let stopped = workloads.stop();
+    interrupt::check()?;
+    let whole = played.and(stopped).and_then(|()| cluster.await_whole());
+    // Even a cluster that is not whole may show what it has lost.
+    let read = workload::read_final_state(run).about("cannot read the final state");
+    Ok(whole.and(read).err())
+}
+
+fn create_folder(store: &Path, seed: u64) -> Result<PathBuf> {
+    let seconds = SystemTime::now().duration_since(UNIX_EPOCH).about("the clock")?.as_secs();
+    let folder = store.join(format!("{seconds}-seed{seed}-{}", std::process::id()));
+    fs::create_dir_all(folder.join("logs")).about(folder.display())?;
+    fs::write(folder.join("faults.jsonl"), "").about(folder.display())?;
+    folder.canonicalize().about(folder.display())
+}
+
+fn find_programs(clavigerd: Option<&Path>) -> Result<Programs> {
+    let clavigerd = match clavigerd {
+        Some(path) => path.canonicalize().about(format!("--clavigerd {}", path.display()))?,
+        None => binary("clavigerd")?,
+    };
+    let is_program = clavigerd.is_file() && rustix::fs::access(&clavigerd, Access::EXEC_OK).is_ok();
+    is_program.then_some(()).about(format!("{} is not a program", clavigerd.display()))?;
+    Ok(Programs { jepsen: std::env::current_exe()?, claviger: binary("claviger")?, clavigerd })
+}
+
+fn parse_workloads(names: &[String]) -> Result<Vec<Workload>> {
+    let all = Workload::value_variants();
+    let name_of = |workload: &Workload| workload.to_possible_value().map(|value| value.get_name().to_owned());
+    let known: Vec<String> = all.iter().filter_map(name_of).collect();
+    if let Some(name) = names.iter().find(|name| *name != "all" && !known.contains(name)) {
+        let known = known.join(", ");
+        return Err(HarnessError::new(format!("there is no workload {name:?}; name all, or some of: {known}")));
+    }
+    let is_named = |own: &String| names.iter().any(|name| name == "all" || name == own);
+    Ok(all.iter().zip(&known).filter(|(_, own)| is_named(own)).map(|(workload, _)| *workload).collect())
+}
+
+fn parse_time(text: &str) -> Result<Duration, String> {
+    let (number, unit_seconds) = match text.strip_suffix('m') {
+        Some(minutes) => (minutes, 60),
+        None => (text.strip_suffix('s').unwrap_or(text), 1),
+    };
+    let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_seconds));
+    let allowed = seconds.filter(|seconds| (SCHEDULE_SECONDS_MIN..=SCHEDULE_SECONDS_MAX).contains(seconds));
+    allowed
+        .map(Duration::from_secs)
+        .ok_or_else(|| format!("give {SCHEDULE_SECONDS_MIN} to {SCHEDULE_SECONDS_MAX} seconds, as in 90, 90s or 5m"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_is_seconds_or_minutes_within_the_limits() {
+        for (text, seconds) in [("90", 90), ("90s", 90), ("25m", 1_500)] {
+            assert_eq!(parse_time(text), Ok(Duration::from_secs(seconds)));
+        }
+        for text in ["", "9", "26m", "1h", "-20", "999999999999999999m"] {
+            assert!(parse_time(text).is_err(), "{text}");
+        }
+    }
+}
