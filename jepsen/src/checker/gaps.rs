@@ -1,0 +1,250 @@
+//! The checker `gaps`: how long each client was without answers, during and after each fault, against a bound.
+
+use super::{CheckerVerdict, group_by};
+use crate::history::{Call, ClientKind, History, MILLISECOND, Outcome, SECOND, format_duration, kebab_case};
+use crate::run_folder::{Fault, FaultClass, Nanos, NodeId, Region};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// How long after a fault the bound of [`Situation::AfterRecovery`] applies.
+const AFTER_RECOVERY: Nanos = 10 * SECOND;
+/// A client's usual latency is measured for this long before and after a planned switch.
+const BASELINE: Nanos = 5 * SECOND;
+
+/// What a period of the run means for one client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Situation {
+    Calm,
+    /// One node is cut off, paused, killed, or cannot be called.
+    NodeLost,
+    /// As `NodeLost`, with several nodes. A majority is left.
+    SeveralNodesLost,
+    /// Only the far region can answer.
+    NearRegionSilent,
+    PlannedSwitch,
+    PlannedChange,
+    WrongClock,
+    DegradedLinks,
+    /// Every member is open again and has caught up.
+    AfterRecovery,
+    /// The client reaches no majority, or two faults overlap.
+    NoAnswerExpected,
+}
+
+impl Situation {
+    /// With default settings.
+    fn bound_ms(self, client: ClientKind) -> Option<u64> {
+        let (library, command, others) = match self {
+            Situation::Calm => (1_000, 2_000, 1_000),
+            Situation::PlannedSwitch => (500, 500, 500),
+            Situation::NodeLost
+            | Situation::NearRegionSilent
+            | Situation::PlannedChange
+            | Situation::WrongClock
+            | Situation::AfterRecovery => (2_000, 2_000, 6_000),
+            Situation::SeveralNodesLost => (4_000, 4_000, 12_000),
+            // The library's deadline.
+            Situation::DegradedLinks => (10_000, 10_000, 10_000),
+            Situation::NoAnswerExpected => return None,
+        };
+        Some(match client {
+            ClientKind::LibraryEncrypt | ClientKind::LibraryWrite => library,
+            ClientKind::Command => command,
+            _ => others,
+        })
+    }
+}
+
+/// The longest gap of one kind of client in one situation.
+#[derive(Debug, Serialize)]
+pub struct WorstGap {
+    pub situation: Situation,
+    pub client: ClientKind,
+    pub gap_ms: u64,
+    pub bound_ms: Option<u64>,
+    /// Its beginning, and the fault.
+    pub at: String,
+}
+
+struct Period {
+    time: Range<Nanos>,
+    situation: Situation,
+}
+
+pub fn check(history: &History) -> (CheckerVerdict, Vec<WorstGap>) {
+    use ClientKind::*;
+    let mut verdict = CheckerVerdict::default();
+    let mut worst: BTreeMap<(Situation, ClientKind), WorstGap> = BTreeMap::new();
+    let is_measured = |call: &&Call| !matches!(call.client, Probe | Register | Once | Durable);
+    let clients = group_by(history.calls.iter().filter(is_measured), |call| (call.client, call.host.as_str()));
+    let mut measured = 0;
+    for (&(client, host), calls) in &clients {
+        let waits = find_waits(calls);
+        for Period { time, situation } in divide_run(history, client, host) {
+            let clipped = waits.iter().map(|wait| wait.start.max(time.start)..wait.end.min(time.end));
+            let Some(longest) = clipped.filter(|wait| !wait.is_empty()).max_by_key(|wait| wait.end - wait.start) else {
+                continue;
+            };
+            let baseline = if situation == Situation::PlannedSwitch { usual_latency(history, calls, &time) } else { 0 };
+            let gap = (longest.end - longest.start).saturating_sub(baseline);
+            let (gap_ms, bound_ms) = (gap / MILLISECOND, situation.bound_ms(client));
+            let at = history.describe_time(longest.start);
+            measured += usize::from(bound_ms.is_some());
+            if let Some(bound_ms) = bound_ms.filter(|bound_ms| gap_ms > *bound_ms) {
+                let failure = calls.iter().rfind(|call| call.outcome != Outcome::Ok && longest.contains(&call.began));
+                verdict.add_violation(format!(
+                    "{} on {host} had no answer for {} from {at}. The bound for {} is {}.{}",
+                    kebab_case(client),
+                    format_duration(gap),
+                    kebab_case(situation),
+                    format_duration(bound_ms * MILLISECOND),
+                    failure.map(|call| format!(" Its last error: {}", call.reason)).unwrap_or_default(),
+                ));
+            }
+            if worst.get(&(situation, client)).is_none_or(|other| other.gap_ms < gap_ms) {
+                worst.insert((situation, client), WorstGap { situation, client, gap_ms, bound_ms, at });
+            }
+        }
+    }
+    verdict.summary = format!("{} clients, {measured} periods with a bound", clients.len());
+    (verdict, worst.into_values().collect())
+}
+
+/// A wait lasts from the first call after a success to the end of the next success. So the client's own pace is no gap.
+fn find_waits(calls: &[&Call]) -> Vec<Range<Nanos>> {
+    let attempts = calls.split_inclusive(|call| call.outcome == Outcome::Ok);
+    attempts.filter_map(|attempts| Some(attempts.first()?.began..attempts.last()?.ended)).collect()
+}
+
+/// The client's round trips: its median latency before or after a switch, whichever has the voters far away.
+fn usual_latency(history: &History, calls: &[&Call], switch: &Range<Nanos>) -> Nanos {
+    let is_calm = |call: &Call| !history.faults.iter().any(|fault| overlap(&extent(fault), &(call.began..call.ended)));
+    let median = |time: Range<Nanos>| {
+        let calls =
+            calls.iter().filter(|call| call.outcome == Outcome::Ok && time.contains(&call.began) && is_calm(call));
+        let mut latencies: Vec<Nanos> = calls.map(|call| call.ended - call.began).collect();
+        latencies.sort_unstable();
+        latencies.get(latencies.len() / 2).copied().unwrap_or(0)
+    };
+    median(switch.start.saturating_sub(BASELINE)..switch.start).max(median(switch.end..switch.end + BASELINE))
+}
+
+fn extent(fault: &Fault) -> Range<Nanos> {
+    fault.began..fault.recovered.unwrap_or(Nanos::MAX)
+}
+
+fn overlap(a: &Range<Nanos>, b: &Range<Nanos>) -> bool {
+    a.start < b.end && b.start < a.end
+}
+
+/// Divides the whole run into periods.
+fn divide_run(history: &History, client: ClientKind, host: &str) -> Vec<Period> {
+    let region = history.client_regions.get(host).copied();
+    let knows_one_region = matches!(client, ClientKind::Grpcio | ClientKind::Transit | ClientKind::Kmip);
+    let is_near = |node: &NodeId| history.node_regions.get(node).copied() == region;
+    // True if none of the client's nodes is a member that can answer.
+    let is_stranded = |fault: &Fault, lost: &[NodeId]| {
+        knows_one_region && fault.members.all().iter().all(|node| !is_near(node) || lost.contains(node))
+    };
+    let next_fault = |time: Nanos| history.faults.iter().map(|fault| fault.began).find(|began| *began >= time);
+
+    let mut periods = vec![Period { time: 0..next_fault(0).unwrap_or(Nanos::MAX), situation: Situation::Calm }];
+    for fault in &history.faults {
+        let time = extent(fault);
+        let overlapping = history.faults.iter().map(extent).filter(|other| overlap(other, &time));
+        let situation = match classify(history, fault, host, region) {
+            _ if overlapping.clone().count() > 1 => Situation::NoAnswerExpected,
+            Situation::NodeLost
+            | Situation::SeveralNodesLost
+            | Situation::NearRegionSilent
+            | Situation::DegradedLinks
+                if is_stranded(fault, &fault.nodes) =>
+            {
+                Situation::NoAnswerExpected
+            }
+            situation => situation,
+        };
+        periods.push(Period { time: time.clone(), situation });
+        if overlapping.clone().all(|other| other.end <= time.end) && !is_stranded(fault, &[]) {
+            let calm_until = next_fault(time.end).unwrap_or(Nanos::MAX);
+            let settled = time.end.saturating_add(AFTER_RECOVERY).min(calm_until);
+            periods.push(Period { time: time.end..settled, situation: Situation::AfterRecovery });
+            periods.push(Period { time: settled..calm_until, situation: Situation::Calm });
+        }
+    }
+    periods
+}
+
+fn classify(history: &History, fault: &Fault, host: &str, region: Option<Region>) -> Situation {
+    let is_cut_off = fault.clients.iter().any(|client| client == host);
+    let is_near_voters = fault.members.voters.iter().any(|node| history.node_regions.get(node).copied() == region);
+    match fault.class {
+        FaultClass::ClientCutOff if !is_cut_off => Situation::Calm,
+        FaultClass::NearRegionSilent if is_cut_off => Situation::NearRegionSilent,
+        FaultClass::RegionsApart if !is_near_voters => Situation::NoAnswerExpected,
+        FaultClass::NearRegionSilent | FaultClass::RegionsApart => Situation::NodeLost,
+        FaultClass::MinorityCutOff
+        | FaultClass::MinorityPaused
+        | FaultClass::MinorityKilled
+        | FaultClass::CannotBeCalled
+        | FaultClass::ClientCutOff => match fault.nodes.len() {
+            0 | 1 => Situation::NodeLost,
+            _ => Situation::SeveralNodesLost,
+        },
+        FaultClass::PlannedSwitch => Situation::PlannedSwitch,
+        FaultClass::PlannedChange => Situation::PlannedChange,
+        FaultClass::DegradedLinks => Situation::DegradedLinks,
+        FaultClass::WrongClock => Situation::WrongClock,
+        FaultClass::NoMajority => Situation::NoAnswerExpected,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checker::fixtures::*;
+    use crate::history::Operation;
+
+    /// A fault lasts from 20 s to 30 s. Calls take `latency_ms`, except for one that takes all of `slow_ms`.
+    fn check_with(client: ClientKind, class: FaultClass, latency_ms: u64, slow_ms: Range<u64>) -> CheckerVerdict {
+        let timed =
+            |time: Range<u64>| Call { ended: time.end * MILLISECOND, ..call(client, Operation::Encrypt, time.start) };
+        let usual = (0..60_000).step_by(500).filter(|time| !slow_ms.contains(time));
+        let calls = usual.map(|time| timed(time..time + latency_ms)).chain([timed(slow_ms.clone())]);
+        let mut history = history(calls, Default::default());
+        history.faults.push(fault(class, 20_000..30_000));
+        check(&history).0
+    }
+
+    #[test]
+    fn lost_node_allows_the_library_two_seconds_and_plain_grpc_six() {
+        let check = |client, slow_ms| check_with(client, FaultClass::MinorityPaused, 10, slow_ms);
+        assert_valid(&check(ClientKind::LibraryEncrypt, 21_000..23_000));
+        assert_violation(&check(ClientKind::LibraryEncrypt, 21_000..23_100), "no answer for 2.10 s from 21.00 s");
+        assert_valid(&check(ClientKind::Grpcio, 21_000..27_000));
+        assert_violation(&check(ClientKind::Grpcio, 21_000..27_100), "node-lost is 6.00 s");
+    }
+
+    #[test]
+    fn switch_counts_only_the_pause_beyond_the_round_trips() {
+        let check = |slow_ms| check_with(ClientKind::LibraryWrite, FaultClass::PlannedSwitch, 300, slow_ms);
+        assert_valid(&check(21_000..21_800));
+        assert_violation(&check(21_000..21_900), "no answer for 0.60 s");
+    }
+
+    #[test]
+    fn outage_has_no_bound_but_the_time_after_it_has() {
+        let check = |slow_ms| check_with(ClientKind::LibraryWrite, FaultClass::NoMajority, 10, slow_ms);
+        assert_valid(&check(20_000..32_000));
+        assert_violation(&check(20_000..32_500), "after-recovery");
+        assert_violation(&check(45_000..46_500), "calm");
+    }
+
+    #[test]
+    fn quick_failures_add_up_to_one_gap() {
+        let calls = probes(1, 10_000..13_000).map(|call| Call { client: ClientKind::Transit, ..call });
+        assert_violation(&check(&history(calls, Default::default())).0, "no answer for 3.01 s");
+    }
+}

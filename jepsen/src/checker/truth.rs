@@ -1,0 +1,126 @@
+//! The checker `truth`: health, status and the metric agree with whether an encryption works, within five seconds.
+
+use super::spans::{Span, cluster_spans, node_spans};
+use super::{CheckerVerdict, group_by};
+use crate::history::{History, Observation, SECOND, Signal, format_duration};
+use crate::run_folder::{Nanos, NodeId};
+
+/// How long a signal may take to follow a change.
+pub const SIGNAL_DELAY_MAX: Nanos = 5 * SECOND;
+
+/// Each run has these. The other two are absent while nodes are sealed or cannot reach each other.
+const REQUIRED_SIGNALS: [Signal; 5] =
+    [Signal::GrpcHealth, Signal::TransitHealth, Signal::KmipHandshake, Signal::Metric, Signal::NodeStatus];
+
+pub fn check(history: &History) -> CheckerVerdict {
+    let mut verdict = CheckerVerdict::default();
+    let nodes = node_spans(history);
+    let cluster = cluster_spans(&nodes);
+    let (mut compared, mut compared_in_failure, mut confirmed_signals) = (0, 0, Vec::new());
+    let observations = history.observations.iter().filter(|observation| observation.signal != Signal::Alerts);
+    for ((signal, node), observations) in group_by(observations.clone(), |seen| (seen.signal, seen.node)) {
+        let spans = node.map_or(Some(&cluster), |node| nodes.get(&node));
+        // A spare node that never ran would only inflate the numbers.
+        let has_worked = spans.into_iter().flatten().any(|span| span.works);
+        for span in spans.into_iter().flatten() {
+            let due = observations.iter().filter(|seen| seen.serving.is_some() && span.covers(seen, SIGNAL_DELAY_MAX));
+            let count = if has_worked { due.clone().count() } else { 0 };
+            compared += count;
+            compared_in_failure += if span.works { 0 } else { count };
+            confirmed_signals.extend((count > 0).then_some(signal));
+            let wrong: Vec<&Observation> = due.filter(|seen| seen.serving != Some(span.works)).copied().collect();
+            if let (Some(first), Some(last)) = (wrong.first(), wrong.last()) {
+                verdict.add_violation(describe_disagreement(history, node, span, first, last));
+            }
+        }
+    }
+    for (signal, silent) in group_by(observations.filter(|seen| seen.serving.is_none()), |seen| seen.signal) {
+        verdict.add_violation(format!("{} was missing in {} answers.", signal.description(), silent.len()));
+    }
+    for signal in REQUIRED_SIGNALS.into_iter().filter(|signal| !confirmed_signals.contains(signal)) {
+        verdict.add_unknown(format!("No observation of {} could be compared.", signal.description()));
+    }
+    verdict.summary =
+        format!("{compared} observations compared, {compared_in_failure} of them while encryptions failed");
+    verdict
+}
+
+fn describe_disagreement(
+    history: &History,
+    node: Option<NodeId>,
+    span: &Span,
+    first: &Observation,
+    last: &Observation,
+) -> String {
+    let (fact, claim) = if span.works { ("worked", "not serving") } else { ("failed", "serving") };
+    let place = match node {
+        Some(node) => format!("node {node}"),
+        None if span.works => "one node or more".into(),
+        None => "every node".into(),
+    };
+    let detail = if first.detail.is_empty() { String::new() } else { format!(" ({})", first.detail) };
+    format!(
+        "Encryptions {fact} at {place} from {} to {}, but {} said \"{claim}\"{detail} at {}, and last {} after the change.",
+        history.format_time(span.from),
+        history.format_time(span.to),
+        first.signal.description(),
+        history.describe_time(first.began),
+        format_duration(last.began - span.from),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checker::{Validity, fixtures::*};
+    use crate::history::MILLISECOND;
+    use std::ops::Range;
+
+    /// Node 1 fails from 20 s to 40 s, and node 2 from 30 s to 50 s. The signals follow at once, except `signal`, which
+    /// says "not serving" during `says_no_ms`.
+    fn check_with(signal: Signal, says_no_ms: Range<u64>) -> CheckerVerdict {
+        let mut history = history(probes(1, 20_000..40_000).chain(probes(2, 30_000..50_000)), Default::default());
+        for time in (0..60_000).step_by(1_000) {
+            for other in REQUIRED_SIGNALS.into_iter().chain([Signal::ExitStatus]) {
+                let (node, outage) =
+                    if other == Signal::ExitStatus { (None, 30_000..40_000) } else { (Some(1), 20_000..40_000) };
+                let serving = Some(!if other == signal { &says_no_ms } else { &outage }.contains(&time));
+                let (began, ended) = (time * MILLISECOND, (time + 5) * MILLISECOND);
+                history.observations.push(Observation {
+                    signal: other,
+                    node,
+                    began,
+                    ended,
+                    serving,
+                    ..Default::default()
+                });
+            }
+        }
+        check(&history)
+    }
+
+    #[test]
+    fn signal_may_follow_within_five_seconds() {
+        assert_valid(&check_with(Signal::GrpcHealth, 25_000..45_000));
+    }
+
+    #[test]
+    fn late_signal_is_invalid_in_both_directions() {
+        assert_violation(&check_with(Signal::GrpcHealth, 26_000..40_000), "failed at node 1 from 20.00 s");
+        assert_violation(&check_with(Signal::Metric, 20_000..47_000), "claviger_serving said \"not serving\"");
+    }
+
+    #[test]
+    fn exit_status_is_compared_with_the_whole_cluster() {
+        assert_violation(&check_with(Signal::ExitStatus, 0..0), "failed at every node from 30.00 s");
+        assert_violation(&check_with(Signal::ExitStatus, 20_000..40_000), "worked at one node or more");
+    }
+
+    #[test]
+    fn missing_metric_is_invalid_and_no_observation_is_unknown() {
+        let mut history = history(probes(1, 0..0), Default::default());
+        assert_eq!(check(&history).validity, Validity::Unknown);
+        history.observations.push(Observation { signal: Signal::Metric, node: Some(1), ..Default::default() });
+        assert_violation(&check(&history), "claviger_serving was missing");
+    }
+}

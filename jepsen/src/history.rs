@@ -1,0 +1,317 @@
+//! What the clients and observers of a run saw: `calls.jsonl`, `observations.jsonl`, `alert-rules.json` and `final.json`.
+
+use crate::run_folder::{Fault, Nanos, NodeId, Recovery, Region, Run};
+use claviger_harness::{About, Result};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
+pub const MILLISECOND: Nanos = 1_000_000;
+pub const SECOND: Nanos = 1_000 * MILLISECOND;
+
+pub const CALLS_FILE: &str = "calls.jsonl";
+pub const OBSERVATIONS_FILE: &str = "observations.jsonl";
+pub const FINAL_STATE_FILE: &str = "final.json";
+const ALERT_RULES_FILE: &str = "alert-rules.json";
+
+/// One call of a client, with its answer. `python/history.py` writes the same fields.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Call {
+    pub client: ClientKind,
+    pub host: String,
+    /// `None` if a library chose the node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node: Option<NodeId>,
+    pub began: Nanos,
+    pub ended: Nanos,
+    pub operation: Operation,
+    /// The last part of the key's name.
+    pub key: String,
+    /// The value that a creation or an update gives to the key's only label.
+    #[serde(skip_serializing_if = "is_default")]
+    pub label: u32,
+    /// Only where the workload repeats it. It is unique for one key.
+    #[serde(skip_serializing_if = "is_default")]
+    pub request: Option<u32>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_stale_ms: u32,
+    pub outcome: Outcome,
+    /// A reason of `docs/errors.md`, or the error's text if the node gave none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reason: String,
+    /// The revision in the answer; 0 if the protocol has none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub revision: u64,
+    /// The key as the answer shows it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub state: Option<KeyState>,
+    /// The version that encrypted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub version: u32,
+    /// Hexadecimal. Only where every node must decrypt it at the end.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ciphertext: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientKind {
+    /// Encrypts at one node, to learn whether that node works.
+    #[default]
+    Probe,
+    Register,
+    Once,
+    Durable,
+    LibraryEncrypt,
+    LibraryWrite,
+    Command,
+    Grpcio,
+    Transit,
+    Kmip,
+}
+
+/// Named as in the audit log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Operation {
+    #[default]
+    Encrypt,
+    GetKey,
+    ExportObject,
+    CreateKey,
+    UpdateKey,
+    EnableKey,
+    DisableKey,
+    RotateKey,
+}
+
+impl Operation {
+    pub fn is_change(self) -> bool {
+        !matches!(self, Operation::Encrypt | Operation::GetKey | Operation::ExportObject)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    #[default]
+    Ok,
+    /// The node answered that the call is wrong, for example because the key is disabled.
+    Refused,
+    /// No answer, and certainly no effect.
+    Failed,
+    /// No answer to a change. It may take effect at any later time.
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyState {
+    pub enabled: bool,
+    pub primary: u32,
+    pub label: u32,
+    /// The revision that wrote this state.
+    pub revision: u64,
+}
+
+/// One look at something that Claviger says about itself. `python/history.py` writes the same fields.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Observation {
+    pub signal: Signal,
+    /// `None` if the signal is about the whole cluster.
+    pub node: Option<NodeId>,
+    pub began: Nanos,
+    pub ended: Nanos,
+    /// A signal that does not answer says `false`. `None` if the answer lacks the field or the metric.
+    pub serving: Option<bool>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub detail: String,
+    /// Only in [`Signal::NodeStatus`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub seal: Option<SealStatus>,
+    /// The critical alerts that fire. Only in [`Signal::Alerts`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub alerts: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Signal {
+    #[default]
+    GrpcHealth,
+    TransitHealth,
+    KmipHandshake,
+    Metric,
+    /// `endpoints[].seal.serving` of `operator status`.
+    NodeStatus,
+    /// `cluster.nodes[].serving` of `operator status`.
+    MemberStatus,
+    /// The exit status of `operator status`.
+    ExitStatus,
+    Alerts,
+}
+
+impl Signal {
+    pub fn description(self) -> &'static str {
+        match self {
+            Signal::GrpcHealth => "gRPC health",
+            Signal::TransitHealth => "Transit health",
+            Signal::KmipHandshake => "the KMIP handshake",
+            Signal::Metric => "claviger_serving",
+            Signal::NodeStatus => "`operator status` (endpoints[].seal.serving)",
+            Signal::MemberStatus => "`operator status` (cluster.nodes[].serving)",
+            Signal::ExitStatus => "the exit status of `operator status`",
+            Signal::Alerts => "Prometheus",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SealStatus {
+    pub open: bool,
+    pub lineage: String,
+    pub generation: u64,
+}
+
+/// The cluster after the last fault has healed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct FinalState {
+    /// Each member's state, or why it could not be read.
+    pub nodes: BTreeMap<NodeId, Result<NodeState, String>>,
+    /// How many of the nodes' files were searched for secrets.
+    pub files_searched: usize,
+    /// One sentence for each file that holds a secret.
+    pub leaks: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct NodeState {
+    pub seal: SealStatus,
+    pub keys: BTreeMap<String, KeyState>,
+    /// How many ciphertexts the node decrypted to the right plaintext.
+    pub decrypted: usize,
+    /// Each other ciphertext, with the node's answer.
+    pub undecryptable: BTreeMap<String, String>,
+    pub audit: Vec<AuditRecord>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AuditRecord {
+    pub operation: String,
+    pub outcome: String,
+    pub key: String,
+    pub revision: u64,
+    pub count: u64,
+}
+
+/// Everything that the checkers read.
+#[derive(Debug, Default)]
+pub struct History {
+    /// In the order of their beginnings, like the observations and the faults.
+    pub calls: Vec<Call>,
+    pub observations: Vec<Observation>,
+    pub faults: Vec<Fault>,
+    /// The `for` of each critical alert, in seconds, as Prometheus has read it.
+    pub alert_rules: BTreeMap<String, f64>,
+    pub final_state: FinalState,
+    pub node_regions: BTreeMap<NodeId, Region>,
+    pub client_regions: BTreeMap<String, Region>,
+}
+
+impl History {
+    /// A file that is missing counts as empty: the run may have broken off.
+    pub fn read(run: &Run) -> Result<History> {
+        let mut observations: Vec<Observation> = read_lines(&run.folder.join(OBSERVATIONS_FILE))?;
+        observations.sort_by_key(|observation| observation.began);
+        Ok(History {
+            calls: read_calls(run)?,
+            observations,
+            faults: if run.folder.join("faults.jsonl").exists() { run.read_faults()? } else { Vec::new() },
+            alert_rules: read_lines(&run.folder.join(ALERT_RULES_FILE))?.pop().unwrap_or_default(),
+            final_state: read_lines(&run.folder.join(FINAL_STATE_FILE))?.pop().unwrap_or_default(),
+            node_regions: run.nodes.iter().map(|node| (node.id, node.host.region)).collect(),
+            client_regions: run.clients.iter().map(|host| (host.name.clone(), host.region)).collect(),
+        })
+    }
+
+    /// The beginning of the first call. Verdicts and the timeline count from here.
+    pub fn start(&self) -> Nanos {
+        self.calls.first().map_or(0, |call| call.began)
+    }
+
+    pub fn end(&self) -> Nanos {
+        self.calls.iter().map(|call| call.ended).max().unwrap_or(0)
+    }
+
+    /// For example `12.35 s`.
+    pub fn format_time(&self, time: Nanos) -> String {
+        format_duration(time.saturating_sub(self.start()))
+    }
+
+    /// For example `12.35 s (kill: node 2)`: the time, and the last fault that began before it.
+    pub fn describe_time(&self, time: Nanos) -> String {
+        let Some(fault) = self.faults.iter().rfind(|fault| fault.began <= time) else { return self.format_time(time) };
+        let relation = if time > fault.healed { "after" } else { "during" };
+        format!("{} ({relation} {}: {})", self.format_time(time), fault.nemesis, fault.description)
+    }
+
+    pub fn calls_of(&self, client: ClientKind) -> impl Iterator<Item = &Call> + Clone {
+        self.calls.iter().filter(move |call| call.client == client)
+    }
+
+    /// The members whose final state could be read.
+    pub fn final_nodes(&self) -> impl Iterator<Item = (NodeId, &NodeState)> {
+        self.final_state.nodes.iter().filter_map(|(node, state)| Some((*node, state.as_ref().ok()?)))
+    }
+
+    /// A run has at most one recovery.
+    pub fn recovery(&self) -> Option<(&Fault, &Recovery)> {
+        self.faults.iter().find_map(|fault| Some((fault, fault.recovery.as_ref()?)))
+    }
+
+    /// True if the old generation may have given this answer, at a revision that the recovery did not keep.
+    pub fn is_lost_by_recovery(&self, call: &Call) -> bool {
+        self.recovery().is_some_and(|(fault, recovery)| {
+            call.began < fault.healed && (call.revision == 0 || call.revision > recovery.revision)
+        })
+    }
+}
+
+pub fn read_calls(run: &Run) -> Result<Vec<Call>> {
+    let mut calls: Vec<Call> = read_lines(&run.folder.join(CALLS_FILE))?;
+    calls.sort_by_key(|call| call.began);
+    Ok(calls)
+}
+
+fn read_lines<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>> {
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        text => text.about(path.display())?,
+    };
+    let parse = |(line, number)| serde_json::from_str(line).about(format!("{}, line {number}", path.display()));
+    text.lines().zip(1..).map(parse).collect()
+}
+
+pub fn format_duration(duration: Nanos) -> String {
+    format!("{:.2} s", duration as f64 / SECOND as f64)
+}
+
+/// The name of an enum's variant with hyphens: `LibraryWrite` is `library-write`.
+pub fn kebab_case(variant: impl Debug) -> String {
+    let mut name = String::new();
+    for letter in format!("{variant:?}").chars() {
+        if letter.is_uppercase() && !name.is_empty() {
+            name.push('-');
+        }
+        name.push(letter.to_ascii_lowercase());
+    }
+    name
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -1,0 +1,57 @@
+//! The workload `once`: sends each rotation to two nodes at the same time, and later to a third, under one request id.
+
+use super::context::Context;
+use super::pinned::PinnedClient;
+use crate::history::{Call, ClientKind, Operation, Outcome};
+use claviger_harness::{About, Result};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+const PERIOD_MS: u64 = 1_000;
+/// Each answer lists all versions of the key, so keys are replaced before they grow.
+const REQUESTS_PER_KEY: u32 = 20;
+/// How far back a late repetition reaches. This spans the usual fault.
+const REPEATED_REQUESTS_MAX: usize = 30;
+
+pub async fn run(context: &Context, nodes: &[PinnedClient]) -> Result<()> {
+    let mut random = ChaCha8Rng::seed_from_u64(context.run.seed);
+    let mut pace = context.pace(PERIOD_MS);
+    let (mut requests, mut created_key) = (Vec::new(), None);
+    let rotate = |request: u32| {
+        let call = context.begin(ClientKind::Once, Operation::RotateKey, &key_of(request));
+        Call { request: Some(request), ..call }
+    };
+    while pace.tick().await {
+        let request = requests.last().map_or(0, |last| last + 1);
+        let key = key_of(request);
+        if created_key.as_ref() != Some(&key) {
+            let call = context.begin(ClientKind::Once, Operation::CreateKey, &key);
+            let call = choose_node(nodes, &mut random)?.call(context, call).await?;
+            if call.outcome != Outcome::Ok && call.reason != "already_exists" {
+                continue;
+            }
+            created_key = Some(key);
+        }
+        requests.push(request);
+        let recent = &requests[requests.len().saturating_sub(REPEATED_REQUESTS_MAX)..];
+        let earlier = *recent.choose(&mut random).about("no request to repeat")?;
+        tokio::try_join!(
+            choose_node(nodes, &mut random)?.call(context, rotate(request)),
+            choose_node(nodes, &mut random)?.call(context, rotate(request)),
+            choose_node(nodes, &mut random)?.call(context, rotate(earlier)),
+        )?;
+    }
+    Ok(())
+}
+
+fn key_of(request: u32) -> String {
+    format!("once-{}", request / REQUESTS_PER_KEY + 1)
+}
+
+/// Mostly a node that answers, because spare nodes would take a large part of the calls.
+fn choose_node<'a>(nodes: &'a [PinnedClient], random: &mut ChaCha8Rng) -> Result<&'a PinnedClient> {
+    let answering: Vec<_> = nodes.iter().filter(|node| node.answered_last_call()).collect();
+    let preferred = answering.choose(random).copied().filter(|_| random.random_bool(0.7));
+    preferred.or_else(|| nodes.choose(random)).about("the run has no nodes")
+}

@@ -1,0 +1,54 @@
+//! Creates the roles, the keys and the KMIP object that the workloads use.
+
+use super::KEY_MATERIAL;
+use super::availability::writer_key;
+use super::context::{Context, create_request, key_name, short_name};
+use claviger_client::{Error, v1};
+use claviger_harness::{About, Result};
+use std::time::Duration;
+
+/// `python/clients.py` reads the object's id from this file.
+const OBJECT_ID_FILE: &str = "kmip-object-id";
+const KMIP_ALGORITHM_AES: u32 = 3;
+const ATTEMPTS_MAX: usize = 60;
+
+pub async fn create_keys_and_roles(context: &Context) -> Result<()> {
+    let run = &context.run;
+    let administrator = context.library(&run.administrator, &context.all_addresses())?;
+    let writer_keys = run.clients.iter().map(|host| writer_key(&host.name));
+    for key in ["probe", "library", "command", "grpcio", "transit"].map(String::from).into_iter().chain(writer_keys) {
+        administrator.create_key(create_request(&key, 0)).await.about(format!("creating the key {key}"))?;
+    }
+
+    let use_keys = v1::KeyGrant { key: key_name("*"), encrypt: true, decrypt: true, ..Default::default() };
+    let key = "tenants/default/objects/*".into();
+    let use_objects = v1::KeyGrant { key, create_objects: true, export_objects: true, ..Default::default() };
+    for (service, grant) in run.services.iter().zip([use_keys, use_objects]) {
+        let kinds = vec![v1::RoleKind::KeyUser.into()];
+        let role = v1::Role { identity: service.uri.clone(), kinds, keys: vec![grant], revision: 0 };
+        retry(|| administrator.set_role(role.clone())).await.about(format!("giving {} its role", service.uri))?;
+    }
+
+    let kind = v1::ObjectKind::SymmetricKey.into();
+    let object = v1::Object { kind, algorithm: KMIP_ALGORITHM_AES, length_bits: 256, ..Default::default() };
+    let request = v1::RegisterObjectRequest {
+        parent: "tenants/default".into(),
+        object: Some(object),
+        material: KEY_MATERIAL.into(),
+        ..Default::default()
+    };
+    let owner = context.library(&run.services[1], &context.all_addresses())?;
+    let object = owner.register_object(request).await.about("registering an object")?.object.about("no object")?;
+    std::fs::write(run.folder.join(OBJECT_ID_FILE), short_name(&object.name)).about(OBJECT_ID_FILE)
+}
+
+/// A new cluster refuses rights to objects until it has raised its feature level, and announces that to no caller.
+async fn retry<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Error> {
+    for _ in 1..ATTEMPTS_MAX {
+        match call().await {
+            Err(Error::Refused { .. }) => tokio::time::sleep(Duration::from_millis(500)).await,
+            result => return result,
+        }
+    }
+    call().await
+}
