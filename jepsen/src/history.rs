@@ -1,4 +1,4 @@
-//! What the clients and observers of a run saw: `calls.jsonl`, `observations.jsonl`, `alert-rules.json` and `final.json`.
+//! What the clients and observers of a run saw, and the files that hold it.
 
 use crate::run_folder::{Fault, Nanos, NodeId, Recovery, Region, Run};
 use claviger_harness::{About, Result};
@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs;
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::path::Path;
 
 pub const MILLISECOND: Nanos = 1_000_000;
@@ -15,6 +16,7 @@ pub const SECOND: Nanos = 1_000 * MILLISECOND;
 
 pub const CALLS_FILE: &str = "calls.jsonl";
 pub const OBSERVATIONS_FILE: &str = "observations.jsonl";
+pub const CPU_PRESSURE_FILE: &str = "cpu-pressure.jsonl";
 pub const FINAL_STATE_FILE: &str = "final.json";
 const ALERT_RULES_FILE: &str = "alert-rules.json";
 
@@ -35,7 +37,7 @@ pub struct Call {
     /// The value that a creation or an update gives to the key's only label.
     #[serde(skip_serializing_if = "is_default")]
     pub label: u32,
-    /// Only where the workload repeats it. It is unique for one key.
+    /// Only where the workload repeats it. It is unique in the run.
     #[serde(skip_serializing_if = "is_default")]
     pub request: Option<u32>,
     #[serde(skip_serializing_if = "is_default")]
@@ -218,6 +220,8 @@ pub struct History {
     /// The `for` of each critical alert, in seconds, as Prometheus has read it.
     pub alert_rules: BTreeMap<String, f64>,
     pub final_state: FinalState,
+    /// Times, each with how long processes of this machine had waited for a processor until then.
+    pub cpu_pressure: Vec<(Nanos, Nanos)>,
     pub node_regions: BTreeMap<NodeId, Region>,
     pub client_regions: BTreeMap<String, Region>,
 }
@@ -233,6 +237,7 @@ impl History {
             faults: if run.folder.join("faults.jsonl").exists() { run.read_faults()? } else { Vec::new() },
             alert_rules: read_lines(&run.folder.join(ALERT_RULES_FILE))?.pop().unwrap_or_default(),
             final_state: read_lines(&run.folder.join(FINAL_STATE_FILE))?.pop().unwrap_or_default(),
+            cpu_pressure: read_lines(&run.folder.join(CPU_PRESSURE_FILE))?,
             node_regions: run.nodes.iter().map(|node| (node.id, node.host.region)).collect(),
             client_regions: run.clients.iter().map(|host| (host.name.clone(), host.region)).collect(),
         })
@@ -257,6 +262,18 @@ impl History {
         let Some(fault) = self.faults.iter().rfind(|fault| fault.began <= time) else { return self.format_time(time) };
         let relation = if time > fault.healed { "after" } else { "during" };
         format!("{} ({relation} {}: {})", self.format_time(time), fault.nemesis, fault.description)
+    }
+
+    /// For how much of that time some process waited for a processor. `None` if the kernel does not tell.
+    pub fn cpu_pressure_percent(&self, during: &Range<Nanos>) -> Option<u64> {
+        let (from, waited_before) = self.cpu_pressure.iter().rfind(|(time, _)| *time <= during.start)?;
+        let (to, waited_after) = self.cpu_pressure.iter().find(|(time, _)| *time >= during.end)?;
+        Some((100 * waited_after.saturating_sub(*waited_before)).checked_div(to - from)?.min(100))
+    }
+
+    /// A sentence to append to a violation of a bound in time, or nothing.
+    pub fn describe_cpu_pressure(&self, during: &Range<Nanos>) -> String {
+        self.cpu_pressure_percent(during).map(|percent| format!(" CPU pressure: {percent} %.")).unwrap_or_default()
     }
 
     pub fn calls_of(&self, client: ClientKind) -> impl Iterator<Item = &Call> + Clone {

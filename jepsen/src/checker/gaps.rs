@@ -66,6 +66,8 @@ pub struct WorstGap {
     pub bound_ms: Option<u64>,
     /// Its beginning, and the fault.
     pub at: String,
+    /// Near 100, the machine was overloaded, and the gap says little about Claviger.
+    pub cpu_pressure_percent: Option<u64>,
 }
 
 struct Period {
@@ -91,20 +93,25 @@ pub fn check(history: &History) -> (CheckerVerdict, Vec<WorstGap>) {
             let gap = (longest.end - longest.start).saturating_sub(baseline);
             let (gap_ms, bound_ms) = (gap / MILLISECOND, situation.bound_ms(client));
             let at = history.describe_time(longest.start);
+            let cpu_pressure_percent = history.cpu_pressure_percent(&longest);
             measured += usize::from(bound_ms.is_some());
             if let Some(bound_ms) = bound_ms.filter(|bound_ms| gap_ms > *bound_ms) {
                 let failure = calls.iter().rfind(|call| call.outcome != Outcome::Ok && longest.contains(&call.began));
                 verdict.add_violation(format!(
-                    "{} on {host} had no answer for {} from {at}. The bound for {} is {}.{}",
+                    "{} on {host} had no answer for {} from {at}. The bound for {} is {}.{}{}",
                     kebab_case(client),
                     format_duration(gap),
                     kebab_case(situation),
                     format_duration(bound_ms * MILLISECOND),
+                    history.describe_cpu_pressure(&longest),
                     failure.map(|call| format!(" Its last error: {}", call.reason)).unwrap_or_default(),
                 ));
             }
             if worst.get(&(situation, client)).is_none_or(|other| other.gap_ms < gap_ms) {
-                worst.insert((situation, client), WorstGap { situation, client, gap_ms, bound_ms, at });
+                worst.insert(
+                    (situation, client),
+                    WorstGap { situation, client, gap_ms, bound_ms, at, cpu_pressure_percent },
+                );
             }
         }
     }
@@ -240,6 +247,15 @@ mod tests {
         assert_valid(&check(20_000..32_000));
         assert_violation(&check(20_000..32_500), "after-recovery");
         assert_violation(&check(45_000..46_500), "calm");
+    }
+
+    #[test]
+    fn violation_tells_how_busy_the_machine_was() {
+        let calls = probes(1, 10_000..13_000).map(|call| Call { client: ClientKind::Transit, ..call });
+        let mut history = history(calls, Default::default());
+        history.cpu_pressure =
+            vec![(0, 0), (10 * SECOND, SECOND), (14 * SECOND, 4 * SECOND), (20 * SECOND, 4 * SECOND)];
+        assert_violation(&check(&history).0, "CPU pressure: 75 %");
     }
 
     #[test]

@@ -60,12 +60,13 @@ fn describe_disagreement(
     };
     let detail = if first.detail.is_empty() { String::new() } else { format!(" ({})", first.detail) };
     format!(
-        "Encryptions {fact} at {place} from {} to {}, but {} said \"{claim}\"{detail} at {}, and last {} after the change.",
+        "Encryptions {fact} at {place} from {} to {}, but {} said \"{claim}\"{detail} at {}, and last {} after the change.{}",
         history.format_time(span.from),
         history.format_time(span.to),
         first.signal.description(),
         history.describe_time(first.began),
         format_duration(last.began - span.from),
+        history.describe_cpu_pressure(&(span.from..last.ended)),
     )
 }
 

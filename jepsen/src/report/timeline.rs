@@ -21,6 +21,8 @@ const PLOT_BOTTOM: i64 = PLOT_TOP + 4 * DECADE_HEIGHT + 16;
 const STRIPS_TOP: i64 = PLOT_BOTTOM + 40;
 const STRIP_PITCH: i64 = 40;
 const LABEL_CHARS_MAX: usize = 44;
+/// An observation is drawn until the next one, but for this long at most.
+const OBSERVATION_HOLD: Nanos = 3 * SECOND;
 
 // Okabe and Ito's colours, which stay distinct for colour-blind readers.
 const BLUE: &str = "#0072b2";
@@ -61,7 +63,7 @@ pub fn draw_timeline(history: &History, verdict: &Verdict) -> String {
             @if strips > 0 {
                 (timeline.draw_strip(strips_bottom - STRIP_PITCH, None, &cluster, &[Signal::ExitStatus, Signal::Alerts]))
                 text x=(LEFT) y=(strips_bottom + 10) {
-                    "Thick bar: an encryption works (blue) or fails (red). Thin bars: what Claviger says about it."
+                    "Bands: faults, red if no majority is left. Thick bar: an encryption works (blue) or fails (red). Thin bars: what Claviger says about it."
                 }
                 text x=(LEFT) y=(strips_bottom + 26) {
                     "For a node: gRPC health, Transit health, KMIP handshake, claviger_serving, status. "
@@ -83,7 +85,7 @@ impl Timeline<'_> {
         html! { rect x=(self.x(from)) y=(y) width=((self.x(to) - self.x(from)).max(1)) height=(height) fill=(colour) {} }
     }
 
-    /// A band is darker until the healing, and lighter until the cluster has recovered.
+    /// Red bands are outages. A band is darker until the healing, and lighter until the cluster has recovered.
     fn draw_faults(&self, bottom: i64) -> Markup {
         html! {
             @for fault in &self.history.faults {
@@ -169,20 +171,21 @@ impl Timeline<'_> {
         }
     }
 
-    /// Each observation holds until the next one.
     fn draw_signal(&self, y: i64, node: Option<NodeId>, signal: Signal) -> Markup {
         let says = |seen: &Observation| match signal {
             Signal::Alerts => Some(outage_alerts(seen).is_empty()),
             _ => seen.serving,
         };
         let observations = self.history.observations.iter().filter(|seen| seen.signal == signal && seen.node == node);
-        let mut changes: Vec<(Nanos, Option<bool>)> = observations.map(|seen| (seen.ended, says(seen))).collect();
-        changes.dedup_by_key(|(_, serving)| *serving);
-        let ends = changes.iter().skip(1).map(|(time, _)| *time).chain([Nanos::MAX]);
+        let observations: Vec<&Observation> = observations.collect();
+        let continues = |a: &&Observation, b: &&Observation| says(a) == says(b) && b.began < a.ended + OBSERVATION_HOLD;
+        let runs = observations.chunk_by(continues);
+        let next_runs = runs.clone().skip(1).map(|run| run[0].ended).chain([Nanos::MAX]);
         html! {
-            @for ((from, serving), to) in changes.iter().zip(ends) {
-                @if let Some(serving) = serving {
-                    (self.draw_bar(*from, to, y, 3, if *serving { LIGHT_BLUE } else { RED }))
+            @for (run, next) in runs.zip(next_runs) {
+                @if let Some(serving) = says(run[0]) {
+                    @let to = next.min(run[run.len() - 1].ended + OBSERVATION_HOLD);
+                    (self.draw_bar(run[0].ended, to, y, 3, if serving { LIGHT_BLUE } else { RED }))
                 }
             }
         }

@@ -102,7 +102,7 @@ impl Context {
 }
 
 /// One `write`, so that the lines of several processes do not mix.
-fn append_line(mut file: &File, value: &impl Serialize) -> Result<()> {
+pub fn append_line(mut file: &File, value: &impl Serialize) -> Result<()> {
     Ok(file.write_all((serde_json::to_string(value)? + "\n").as_bytes())?)
 }
 

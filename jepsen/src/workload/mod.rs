@@ -2,6 +2,7 @@
 
 mod availability;
 mod context;
+mod cpu_pressure;
 mod durable;
 mod final_state;
 mod once;
@@ -133,6 +134,9 @@ async fn run_workloads(context: &Context) -> Result<()> {
     let is_first_client = context.run.clients.first().is_some_and(|host| host.name == context.host.name);
     let nodes = if is_observer { pinned::connect_all(&context.run)? } else { Vec::new() };
     let mut tasks: Vec<LocalBoxFuture<'_, Result<()>>> = Vec::new();
+    if is_observer {
+        tasks.push(Box::pin(cpu_pressure::run(context)));
+    }
     for workload in &context.run.workloads {
         match workload {
             Workload::Register if is_observer => tasks.push(Box::pin(register::run(context, &nodes))),
@@ -168,7 +172,7 @@ fn python_command(run: &Run, host: &Host, script: &str) -> Command {
 }
 
 /// The Prometheus that `make setup` has unpacked, or else the one in `PATH`.
-fn prometheus_path() -> PathBuf {
+pub fn prometheus_path() -> PathBuf {
     let default_target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target");
     let unpacked = std::env::var_os("CARGO_TARGET_DIR").map_or(default_target, PathBuf::from).join("tools/prometheus");
     if unpacked.exists() { unpacked } else { "prometheus".into() }
