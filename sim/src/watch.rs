@@ -44,6 +44,7 @@ impl crate::network::Tap for Tap {
             FrameKind::ReadIndex
             | FrameKind::Compare
             | FrameKind::RollbackCheck
+            | FrameKind::Connectivity
             | FrameKind::Init
             | FrameKind::Ceremony
             | FrameKind::Root

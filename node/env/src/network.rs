@@ -46,12 +46,14 @@ pub enum FrameKind {
     Join = 10,
     /// The rollback check: requests of a node that starts, and messages of the leader. Handled by the ledger.
     RollbackCheck = 11,
+    /// Which members a node is connected with. Handled by the ledger.
+    Connectivity = 12,
 }
 
 impl FrameKind {
-    pub const ALL: [FrameKind; 11] = {
+    pub const ALL: [FrameKind; 12] = {
         use FrameKind::*;
-        [Raft, Propose, ReadIndex, Init, Ceremony, Root, Status, Compare, Discovery, Join, RollbackCheck]
+        [Raft, Propose, ReadIndex, Init, Ceremony, Root, Status, Compare, Discovery, Join, RollbackCheck, Connectivity]
     };
 
     pub fn from_number(number: u32) -> Option<FrameKind> {

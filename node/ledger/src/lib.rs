@@ -6,6 +6,7 @@
 //! This is the only crate that uses openraft. Must not contain: keys, plaintext, policy.
 
 mod background;
+mod connectivity;
 mod corruption_checker;
 mod discovery;
 #[cfg(any(test, feature = "fuzz"))]

@@ -1,5 +1,6 @@
 //! Frames from other nodes: checked against the member list, then handed to Raft, to the read index, or into the log.
 
+use crate::connectivity::Connectivity;
 use crate::corruption_checker::CorruptionChecker;
 use crate::discovery::Discovery;
 use crate::install::Installer;
@@ -46,6 +47,7 @@ pub(crate) struct PeerHandler {
     pub rollback_check: Arc<RollbackCheck>,
     pub snapshot_receiver: SnapshotReceiver,
     pub discovery: Arc<Discovery>,
+    pub connectivity: Arc<Connectivity>,
     /// Number of Raft frames that came while this node belongs to no cluster.
     pub unfounded: AtomicU64,
 }
@@ -69,6 +71,7 @@ impl PeerHandler {
             FrameKind::Propose => self.propose(from, frame.body).await,
             FrameKind::ReadIndex => self.read_index(from, frame.body).await,
             FrameKind::Compare => self.compare(from, frame.body).await,
+            FrameKind::Connectivity => self.connectivity(from, frame.body),
             FrameKind::Discovery => {
                 self.discovery.look_back(&from, &frame.body).await;
                 if let Some(address) = self.discovery.stranger_ahead(&from, &frame.body) {
@@ -127,7 +130,9 @@ impl PeerHandler {
             request.leader_commit = request.leader_commit.max(request.entries.last().map(|entry| entry.log_id));
         }
         self.rollback_check.memory.voted(from, ballot(&request.vote));
-        Ok(self.installer.append(request).await?.to_wire())
+        let answer = self.installer.append(request).await?;
+        let applied = self.discovery.log.last_applied().filter(|_| answer.is_conflict());
+        Ok(pb::RaftAppendReply { applied: applied.map(|last| last.to_wire()), ..answer.to_wire() })
     }
 
     /// Checks a membership before it is appended: it may name only nodes of the member list, and its voters must be those of the current epoch
@@ -239,6 +244,11 @@ impl PeerHandler {
     async fn compare(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, Turned> {
         let (from, request) = self.peers.open::<pb::CompareRequest>(from, body)?;
         self.peers.seal(from, self.corruption_checker.testify(request.index).await)
+    }
+
+    fn connectivity(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, Turned> {
+        let (from, _) = self.peers.open::<pb::ConnectivityRequest>(from, body)?;
+        self.peers.seal(from, self.connectivity.answer(from))
     }
 
     async fn rollback_check(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, Turned> {

@@ -93,7 +93,8 @@ macro_rules! enveloped {
 enveloped!(
     RaftRequest: Raft, RaftReply: Raft, ProposeRequest: Propose, ProposeReply: Propose,
     BarrierRequest: ReadIndex, BarrierReply: ReadIndex, CompareRequest: Compare, CompareReply: Compare,
-    RecallRequest: RollbackCheck, RecallReply: RollbackCheck
+    RecallRequest: RollbackCheck, RecallReply: RollbackCheck,
+    ConnectivityRequest: Connectivity, ConnectivityReply: Connectivity
 );
 
 pub(crate) struct Peers {

@@ -3,8 +3,8 @@
 
 use crate::peer_handler::{Written, write_local};
 use crate::peers::Peers;
-use crate::raft::Raft;
 use crate::raft::store::{Settled, SharedState};
+use crate::raft::{Raft, unless_replaced};
 use crate::{ProposeFailed, TxnSigner, Unknown};
 use bytes::Bytes;
 use claviger_core::buggify;
@@ -344,11 +344,15 @@ impl Proposer {
 
     async fn offer_once(&self, leader: Option<NodeId>, batch: &Bytes, deadline: Instant) -> Written {
         let limit = deadline.remaining().min(Duration::from_millis(OFFER_MS_MAX));
-        match leader {
-            None => Written::NotLeader(None),
-            Some(me) if me == self.peers.node() => write_local(&self.raft, batch.clone(), limit).await,
-            Some(other) => self.forward(other, batch.clone(), limit).await,
-        }
+        let Some(leader) = leader else { return Written::NotLeader(None) };
+        let offer = async {
+            if leader == self.peers.node() {
+                write_local(&self.raft, batch.clone(), limit).await
+            } else {
+                self.forward(leader, batch.clone(), limit).await
+            }
+        };
+        unless_replaced(&self.raft, leader, offer).await.unwrap_or(Written::Unknown)
     }
 
     async fn forward(&self, leader: NodeId, batch: Bytes, limit: Duration) -> Written {

@@ -1,5 +1,5 @@
 //! Linearizable reads, as Raft's ReadIndex, shared by many requests: one round is in flight, and one is forming. A request joins
-//! only a round that has not begun, so that what it reads is no older than the request.
+//! only a round that has not begun, so that what it reads is no older than the request. A slow round does not hold up the next one.
 //!
 //! In a round, the leader asks just enough voters for a majority (or all, for a while after some did not confirm) whether their
 //! stored vote is still for it. A voter that still follows this leader has not voted for a newer one, so no newer leader can have
@@ -10,7 +10,7 @@ use crate::peers::Peers;
 use crate::raft::log::Log;
 use crate::raft::store::SharedState;
 use crate::raft::wire::Wire;
-use crate::raft::{Raft, Types, Vote};
+use crate::raft::{Raft, Types, Vote, unless_replaced};
 use claviger_core::buggify;
 use claviger_core::name::NodeId;
 use claviger_env::clock::Clock;
@@ -24,6 +24,7 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft_rt::WatchReceiver;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -31,6 +32,8 @@ use tokio::sync::{Notify, oneshot};
 
 /// Longest wait for the voters' confirmations before Raft's own ReadIndex is used.
 const FOLLOWS_WAIT: Duration = Duration::from_millis(30);
+/// The next round may begin when a round has lasted this long. Otherwise a request in a far region would wait for two round trips.
+const OVERLAP_AFTER: Duration = Duration::from_millis(20);
 /// Number of rounds before another voter is asked first. A voter that was just asked answers faster and at less cost than an idle one.
 const ROUNDS_WITH_ONE: usize = 256;
 /// Number of rounds in which all voters are asked, after a round in which too few voters confirmed.
@@ -64,6 +67,8 @@ struct Round {
 /// Reports leader changes since a failed round began.
 pub(crate) type News = WatchReceiverOf<Types, RaftServerMetrics<Types>>;
 
+type Waiter = oneshot::Sender<Result<Confirmed, News>>;
+
 pub(crate) struct ReadIndex {
     peers: Arc<Peers>,
     raft: Raft,
@@ -71,7 +76,7 @@ pub(crate) struct ReadIndex {
     shared_state: Arc<SharedState>,
     clock: Arc<dyn Clock>,
     round_limit: Duration,
-    forming: Mutex<Vec<oneshot::Sender<Result<Confirmed, News>>>>,
+    forming: Mutex<Vec<Waiter>>,
     bell: Notify,
     /// `bell` also rings when this many requests are in the forming round. 0 if no round waits for more.
     wanted: AtomicUsize,
@@ -184,8 +189,8 @@ impl ReadIndex {
         self.clock.awake_and_asleep().saturating_sub(at)
     }
 
-    pub async fn run(&self) {
-        let (mut news, mut before) = (self.news(), Round::default());
+    pub async fn run(self: Arc<Self>) {
+        let mut before = Round::default();
         loop {
             self.bell.notified().await;
             self.gather().await;
@@ -195,16 +200,23 @@ impl ReadIndex {
             self.wait_for_more(&before).await;
             // Requests from here on go into the next round.
             let waiting = std::mem::take(&mut *self.forming.lock());
-            drop(news.borrow_and_update());
-            let started_at = self.clock.awake_and_asleep();
-            let index = runtime::timeout(self.round_limit, self.round()).await.ok().flatten();
-            let confirmed = index.map(|index| Confirmed { index, started_at }).ok_or(());
-            self.failed.store(confirmed.is_err(), Ordering::Relaxed);
-            before = Round { waiting: waiting.len(), ended: self.clock.awake_and_asleep() };
-            for waiter in waiting {
-                // Fails if the caller gave up meanwhile, which does not matter.
-                let _ = waiter.send(confirmed.map_err(|()| news.clone()));
+            let count = waiting.len();
+            let mut round = Box::pin(self.clone().answer_all(waiting));
+            if runtime::timeout(OVERLAP_AFTER, &mut round).await.is_err() {
+                drop(runtime::spawn(round));
             }
+            before = Round { waiting: count, ended: self.clock.awake_and_asleep() };
+        }
+    }
+
+    /// Runs one round, and gives its result to the requests in it.
+    async fn answer_all(self: Arc<Self>, waiting: Vec<Waiter>) {
+        let (news, started_at) = (self.news(), self.clock.awake_and_asleep());
+        let index = runtime::timeout(self.round_limit, self.round()).await.ok().flatten();
+        self.failed.store(index.is_none(), Ordering::Relaxed);
+        for waiter in waiting {
+            // Fails if the caller gave up meanwhile, which does not matter.
+            let _ = waiter.send(index.map(|index| Confirmed { index, started_at }).ok_or_else(|| news.clone()));
         }
     }
 
@@ -214,7 +226,7 @@ impl ReadIndex {
         }
         let leader = self.leader()?;
         if leader != self.peers.node() {
-            return self.ask(leader).await;
+            return unless_replaced(&self.raft, leader, self.ask(leader)).await.flatten();
         }
         if let Some(index) = self.followed().await {
             return Some(index);
@@ -231,8 +243,14 @@ impl ReadIndex {
         }
         let vote = self.leading()?;
         let read = self.known_to_others(&vote)?;
-        let (voters, needed) = self.voters()?;
-        let followed = self.are_enough(voters, needed, vote).await;
+        let (me, sets) = (self.peers.node(), self.voter_sets());
+        let followed = match &sets[..] {
+            [voters] if voters.contains(&me) => {
+                let others = voters.iter().copied().filter(|voter| *voter != me).collect();
+                self.are_enough(others, voters.len() / 2, vote).await
+            }
+            _ => self.is_followed_by_each(&sets, vote).await,
+        };
         (followed && self.leading() == Some(vote)).then_some(read)
     }
 
@@ -245,7 +263,8 @@ impl ReadIndex {
             voters.truncate(needed);
         }
         self.wide.store(wide.saturating_sub(1), Ordering::Relaxed);
-        let mut asked: FuturesUnordered<_> = voters.iter().map(|node| self.is_followed_by(*node, vote)).collect();
+        let mut asked: FuturesUnordered<_> =
+            voters.iter().map(|node| self.is_followed_by(*node, vote, FOLLOWS_WAIT)).collect();
         let mut follow = 0;
         while follow < needed {
             match asked.next().await {
@@ -257,6 +276,20 @@ impl ReadIndex {
             self.wide.store(WIDE_ROUNDS, Ordering::Relaxed);
         }
         follow >= needed
+    }
+
+    /// True if a majority of each set follows this leader. For a change of voters, in which one set may be far away.
+    async fn is_followed_by_each(&self, sets: &[BTreeSet<NodeId>], vote: Vote) -> bool {
+        let mut following = BTreeSet::from([self.peers.node()]);
+        let others: BTreeSet<NodeId> =
+            sets.iter().flatten().copied().filter(|node| !following.contains(node)).collect();
+        let ask = async |node| self.is_followed_by(node, vote, self.round_limit / 2).await.then_some(node);
+        let mut answers: FuturesUnordered<_> = others.into_iter().map(ask).collect();
+        while !sets.iter().all(|set| set.intersection(&following).count() > set.len() / 2) {
+            let Some(answer) = answers.next().await else { return false };
+            following.extend(answer);
+        }
+        !sets.is_empty()
     }
 
     /// No node shows an entry after this log index, unless there is a newer leader. `None` until this leader has told others a
@@ -280,22 +313,20 @@ impl ReadIndex {
         leader.committed && self.log.vote() == Some(*leader)
     }
 
-    /// The other voters, and how many of them make a majority with this node. `None` during joint consensus, or if this node is no voter.
+    /// The voters: two sets during joint consensus.
     ///
     /// The membership may be one step old. That is safe: it changes through joint consensus, so every majority before a step shares a
     /// node with every majority after it.
-    fn voters(&self) -> Option<(Vec<NodeId>, usize)> {
+    fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let [voters] = &metrics.membership_config.membership().get_joint_config()[..] else { return None };
-        let others = voters.iter().copied().map(NodeId).filter(|voter| *voter != self.peers.node());
-        let others: Vec<NodeId> = others.collect();
-        (others.len() < voters.len()).then_some((others, voters.len() / 2))
+        let sets = metrics.membership_config.membership().get_joint_config();
+        sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect()
     }
 
-    async fn is_followed_by(&self, node: NodeId, vote: Vote) -> bool {
+    async fn is_followed_by(&self, node: NodeId, vote: Vote, limit: Duration) -> bool {
         let request = pb::BarrierRequest { envelope: None, leads: Some(vote.to_wire()) };
-        let reply: Result<pb::BarrierReply, _> = self.peers.call(node, request, FOLLOWS_WAIT).await;
+        let reply: Result<pb::BarrierReply, _> = self.peers.call(node, request, limit).await;
         reply.is_ok_and(|reply| reply.verdict() == barrier_reply::Verdict::Follows)
     }
 

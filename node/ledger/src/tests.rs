@@ -27,6 +27,7 @@ use std::time::Duration;
 
 mod alone;
 mod fuse;
+mod leadership;
 mod network;
 mod parted;
 mod refused;

@@ -37,6 +37,7 @@ impl Listener for PeerHandler {
             | FrameKind::ReadIndex
             | FrameKind::Compare
             | FrameKind::Discovery
+            | FrameKind::Connectivity
             | FrameKind::RollbackCheck => service.ledger.handle(from, frame),
             FrameKind::Join => Box::pin(async move { unsealer.membership.handle_join(from, frame.body).await }),
             FrameKind::Init => Box::pin(async move { unsealer.handle_init(from, frame.body).await }),

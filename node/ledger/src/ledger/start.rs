@@ -2,6 +2,7 @@
 
 use super::{Ledger, Parts};
 use crate::background::Keeper;
+use crate::connectivity::Connectivity;
 use crate::corruption_checker::CorruptionChecker;
 use crate::discovery::Discovery;
 use crate::install::Installer;
@@ -67,7 +68,12 @@ impl Ledger {
         files.announced()?.into_iter().for_each(|said| peers.remember_address(said));
         let raft_config = raft_config(&config)?;
         let memory = Arc::new(Memory::load(env.disk.clone(), lineage).map_err(not_loaded)?);
-        let links = Links { peers: peers.clone(), shared_state: shared_state.clone(), memory: memory.clone() };
+        let links = Links {
+            peers: peers.clone(),
+            log: log.clone(),
+            shared_state: shared_state.clone(),
+            memory: memory.clone(),
+        };
         let raft = Raft::new(node.0, raft_config, links, log.clone(), store).await;
         let raft = raft.map_err(|fatal| StartFailed::Raft(fatal.to_string()))?;
         let start = (files.incarnation(), fresh(&*env.entropy).spend());
@@ -156,6 +162,7 @@ impl Parts {
             rollback_check: rollback_check.clone(),
             snapshot_receiver: snapshot_receiver.clone(),
             discovery: discovery.clone(),
+            connectivity: Arc::new(Connectivity::new(peers.clone(), raft.clone())),
             unfounded: AtomicU64::new(0),
         };
         let (disk, handler, pinning, tasks) =
@@ -206,11 +213,12 @@ impl Parts {
             runtime::spawn(self.log.clone().keep_marked()),
             runtime::spawn(self.rollback_check.clone().ask()),
             runtime::spawn(self.rollback_check.clone().remember()),
-            runtime::spawn(async move { read_index.run().await }),
+            runtime::spawn(read_index.run()),
             runtime::spawn(proposer.run()),
             runtime::spawn(keeper.run()),
             runtime::spawn(reconciler.run()),
             runtime::spawn(self.discovery.clone().run()),
+            runtime::spawn(self.handler.connectivity.clone().run()),
             runtime::spawn(guard(metrics, log, halt)),
         ];
     }

@@ -123,6 +123,10 @@ impl Log {
         self.0.settled.notify_waiters();
     }
 
+    pub fn last_applied(&self) -> Option<LogId> {
+        self.0.cache.lock().applied
+    }
+
     /// Records that a durable snapshot covers everything up to `upto`.
     pub fn covered(&self, upto: LogId) {
         self.0.cache.lock().cover(upto);
@@ -225,7 +229,7 @@ impl Log {
     }
 
     /// Entries `from..to`: as many as fit `READ_BYTES_MAX`, but at least one if there is any. Old entries come from disk, newer ones from memory.
-    fn read(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
+    pub(super) fn read(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
         let cache = self.0.cache.lock();
         let in_memory = cache.entries.first_key_value().map_or(cache.durable_end, |(first, _)| *first);
         let mut bytes = 0;

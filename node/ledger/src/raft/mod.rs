@@ -1,6 +1,7 @@
 //! openraft, and everything that depends on it: its types, runtime, log, state machine and network.
 
 mod append_times;
+mod common_prefix;
 pub(crate) mod log;
 mod log_cache;
 pub(crate) mod log_size;
@@ -16,8 +17,11 @@ pub(crate) mod wire;
 use bytes::Bytes;
 use claviger_core::name::NodeId;
 use claviger_core::watermark::{Ballot, Position};
+use futures_util::future::{Either, select};
 use openraft::type_config::alias;
+use openraft_rt::WatchReceiver;
 use std::fmt;
+use std::pin::pin;
 
 openraft::declare_raft_types!(
     /// The types that this cluster's Raft runs on.
@@ -71,4 +75,14 @@ pub(crate) fn leader_of(ballot: Ballot) -> LeaderId {
 
 pub(crate) fn position(id: &LogId) -> Position {
     Position { leader: ballot_of(&id.leader_id), index: id.index }
+}
+
+/// Runs a call to `leader`, and gives it up as soon as another leader is known. A leader that is cut off or paused never answers.
+pub(crate) async fn unless_replaced<T>(raft: &Raft, leader: NodeId, call: impl Future<Output = T>) -> Option<T> {
+    let mut metrics = raft.server_metrics();
+    let replaced = metrics.wait_until(move |now| now.current_leader.is_some_and(|current| current != leader.0));
+    match select(pin!(call), pin!(replaced)).await {
+        Either::Left((answer, _)) => Some(answer),
+        Either::Right(_) => None,
+    }
 }

@@ -1,6 +1,7 @@
 //! Raft's calls to other nodes, as frames. Every call has a deadline.
 
-use super::log::entry_bytes;
+use super::common_prefix::CommonPrefix;
+use super::log::{Log, entry_bytes};
 use super::snapshot::Image;
 use super::snapshot_sender::{Cutter, SnapshotSender};
 use super::store::SharedState;
@@ -37,11 +38,14 @@ const LINK_BYTES_PER_MS_MIN: u64 = 500;
 const SNAPSHOT_CALL_MS: u64 = 30_000;
 /// Longest wait until a chunk is durable on the other node, in milliseconds. After that, the transfer continues where it was interrupted.
 const CHUNK_CALL_MS: u64 = 5_000;
+/// The leader's guess at the log that it has in common with a follower, and the follower's correction.
+const PREFIXES_TRIED_MAX: usize = 2;
 const UNREADABLE: &str = "the peer's answer cannot be read";
 
 /// Creates links. Heartbeats and snapshots have links of their own, so that none of them waits for the calls of another.
 pub(crate) struct Links {
     pub peers: Arc<Peers>,
+    pub log: Log,
     pub shared_state: Arc<SharedState>,
     /// Records what other nodes acknowledge.
     pub memory: Arc<Memory>,
@@ -51,7 +55,7 @@ impl RaftNetworkFactory<Types> for Links {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Link {
-        self.link(target)
+        Link { prefix: CommonPrefix::expect_applied(&self.log), ..self.link(target) }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, _: &EmptyNode) -> Link {
@@ -62,7 +66,7 @@ impl RaftNetworkFactory<Types> for Links {
 impl Links {
     fn link(&self, target: u64) -> Link {
         let (peers, shared_state, memory) = (self.peers.clone(), self.shared_state.clone(), self.memory.clone());
-        Link { peers, shared_state, memory, target: NodeId(target), misfit: None }
+        Link { peers, shared_state, memory, target: NodeId(target), misfit: None, prefix: None }
     }
 }
 
@@ -73,6 +77,8 @@ pub(crate) struct Link {
     target: NodeId,
     /// A snapshot of which the other node has a part that does not match. The transfer begins again from the start.
     misfit: Option<Digest>,
+    /// `None` for heartbeats, and if no common prefix was found.
+    prefix: Option<CommonPrefix>,
 }
 
 type Failed = RPCError<Types>;
@@ -101,6 +107,30 @@ impl Link {
             }
             CallFailed::Unreachable | CallFailed::Refused(_) => RPCError::Unreachable(Unreachable::new(&failed)),
         }
+    }
+
+    /// With a conflict, also returns the last entry that the other node has applied.
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<Types>,
+    ) -> Result<(AppendEntriesResponse<Types>, Option<LogId>), Failed> {
+        let (vote, previous) = (request.vote, request.prev_log_id);
+        let end = last_entry(&request);
+        self.shared_state.told.note(request.leader_commit);
+        // openraft's own limit is shorter than a heartbeat interval. It is meant only for heartbeats, where openraft enforces it itself.
+        let deadline = append_deadline(request.entries.iter().map(entry_bytes).sum());
+        let body = raft_request::Body::Append(request.to_wire());
+        let (answer, applied) = match self.call(RPCTypes::AppendEntries, body, deadline).await? {
+            raft_reply::Body::Append(reply) => (read(Some(reply))?, read(reply.applied).ok()),
+            _ => return Err(unreadable()),
+        };
+        match &answer {
+            AppendEntriesResponse::Success => self.acknowledges(&vote, end.as_ref()),
+            AppendEntriesResponse::PartialSuccess(matched) => self.acknowledges(&vote, matched.as_ref()),
+            AppendEntriesResponse::Conflict if self.has_lost(&vote, previous.as_ref()) => return Err(rolled_back()),
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
+        }
+        Ok((answer, applied))
     }
 
     /// Records that the peer follows this leader and holds the log up to `upto`.
@@ -228,23 +258,23 @@ impl RaftNetworkV2<Types> for Link {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, Failed> {
-        let (vote, previous) = (request.vote, request.prev_log_id);
-        let end = request.entries.last().map(|entry| entry.log_id).or(previous);
-        self.shared_state.told.note(request.leader_commit);
-        // openraft's own limit is shorter than a heartbeat interval. It is meant only for heartbeats, where openraft enforces it itself.
-        let deadline = append_deadline(request.entries.iter().map(entry_bytes).sum());
-        let body = raft_request::Body::Append(request.to_wire());
-        let answer = match self.call(RPCTypes::AppendEntries, body, deadline).await? {
-            raft_reply::Body::Append(reply) => read(Some(reply))?,
-            _ => return Err(unreadable()),
-        };
-        match &answer {
-            AppendEntriesResponse::Success => self.acknowledges(&vote, end.as_ref()),
-            AppendEntriesResponse::PartialSuccess(matched) => self.acknowledges(&vote, matched.as_ref()),
-            AppendEntriesResponse::Conflict if self.has_lost(&vote, previous.as_ref()) => return Err(rolled_back()),
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
+        for _ in 0..PREFIXES_TRIED_MAX {
+            let Some(later) = self.prefix.as_ref().and_then(|prefix| prefix.skip(&request)) else { break };
+            let last = last_entry(&later);
+            let (answer, applied) = self.append(later).await?;
+            let prefix = self.prefix.take();
+            match answer {
+                AppendEntriesResponse::Success => {
+                    self.prefix = prefix.zip(last).map(|(prefix, last)| prefix.extend_to(last));
+                    return Ok(answer);
+                }
+                AppendEntriesResponse::HigherVote(_) => return Ok(answer),
+                AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {
+                    self.prefix = prefix.zip(applied).and_then(|(prefix, applied)| prefix.shorten_to(applied));
+                }
+            }
         }
-        Ok(answer)
+        Ok(self.append(request).await?.0)
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, Failed> {
@@ -315,6 +345,11 @@ impl RaftNetworkV2<Types> for Link {
             _ => Err(unreadable()),
         }
     }
+}
+
+/// The entry up to which a follower that accepts this request has the leader's log.
+fn last_entry(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
 /// Longest wait for the answer to an append of this size.

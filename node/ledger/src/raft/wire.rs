@@ -173,7 +173,7 @@ impl Wire for AppendEntriesResponse<Types> {
             AppendEntriesResponse::Conflict => (Verdict::Conflict, None, None),
             AppendEntriesResponse::HigherVote(vote) => (Verdict::HigherVote, None, Some(vote.to_wire())),
         };
-        pb::RaftAppendReply { verdict: verdict.into(), matched: matched.map(|l| l.to_wire()), vote }
+        pb::RaftAppendReply { verdict: verdict.into(), matched: matched.map(|l| l.to_wire()), vote, applied: None }
     }
     fn from_wire(m: pb::RaftAppendReply) -> Result<Self, Unreadable> {
         use raft_append_reply::Verdict;

@@ -12,11 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) const FAR_ROUND_TRIP: Duration = Duration::from_millis(80);
+
 /// The network: which nodes listen, which are cut off, and which have halted.
 #[derive(Default)]
 pub(super) struct Hub {
     pub listening: Mutex<BTreeMap<u8, Ledger>>,
     pub cut: Mutex<BTreeSet<u8>>,
+    /// Calls from the first node to the second get no answer.
+    pub dropped: Mutex<BTreeSet<(u8, u8)>>,
+    /// Calls from and to these nodes take `FAR_ROUND_TRIP`.
+    pub far: Mutex<BTreeSet<u8>>,
     pub told: BTreeMap<u8, Arc<Told>>,
 }
 
@@ -37,9 +43,18 @@ impl Network for Wire {
         let there = self.0.answers(self.1, to);
         let certificate = |n: u8| PeerCertificate { key: key(n).public(), claims: NodeId(n.into()) };
         let from = self.1;
+        let is_dropped = self.0.dropped.lock().contains(&(from, to));
+        let is_far = self.0.far.lock().iter().any(|node| [from, to].contains(node));
+        let one_way = if is_far { FAR_ROUND_TRIP / 2 } else { Duration::ZERO };
         Box::pin(async move {
-            runtime::sleep(Duration::from_millis(1)).await;
+            if is_dropped {
+                return std::future::pending().await;
+            }
+            runtime::sleep(one_way.max(Duration::from_millis(1))).await;
             let body = there.ok_or(CallFailed::Unreachable)?.handle(certificate(from), frame).await;
+            if is_far {
+                runtime::sleep(one_way).await;
+            }
             Ok(Answer { from: certificate(to), body: body.map_err(CallFailed::Refused)? })
         })
     }

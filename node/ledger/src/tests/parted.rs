@@ -36,7 +36,7 @@ fn genesis_of_three() -> Genesis {
 
 /// An initialized cluster of three nodes.
 pub(super) struct TestCluster {
-    hub: Arc<Hub>,
+    pub hub: Arc<Hub>,
     pub disks: BTreeMap<u8, Arc<MemoryDisk>>,
     /// The nodes in the configuration of a node that starts.
     configured: Mutex<BTreeSet<u8>>,
@@ -44,7 +44,7 @@ pub(super) struct TestCluster {
 }
 
 impl TestCluster {
-    async fn founded() -> TestCluster {
+    pub async fn founded() -> TestCluster {
         TestCluster::timed(Timings::default()).await
     }
 

@@ -1,0 +1,200 @@
+//! Finds out which members can call each other, and moves the lead to a voter that is connected with more of them.
+//!
+//! Raft keeps a leader as long as it can call a majority. But a member answers callers only if it also can call the leader, and the
+//! leader can call it. So a leader behind a firewall rule, or without a route to one region, would stop other nodes for ever.
+//!
+//! The leader judges its own connections leniently, and each voter its own strictly. So the lead does not move when a member stops or
+//! returns, although the nodes notice that at different times.
+
+use crate::membership_reconciler::CAUGHT_UP_WITHIN;
+use crate::peers::Peers;
+use crate::raft::Raft;
+use claviger_core::name::NodeId;
+use claviger_env::runtime::{self, Instant};
+use claviger_proto::peer::v1 as pb;
+use futures_util::future::join_all;
+use openraft_rt::WatchReceiver;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often a node calls every other member, and how long it waits for the answers.
+const ROUND: Duration = Duration::from_millis(500);
+/// A connection is steady after it has worked for this long, without a pause of more than `STEADY_PAUSE_MAX`.
+const STEADY_AFTER: Duration = Duration::from_secs(3);
+const STEADY_PAUSE_MAX: Duration = Duration::from_millis(1_250);
+/// A connection is lost after this pause. It exceeds `STEADY_PAUSE_MAX` by more than two rounds, so no voter still reports a member
+/// that has stopped.
+const LOST_AFTER: Duration = Duration::from_millis(2_500);
+/// Least time between two transfers of the lead by one node.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(10);
+
+/// The members that each answering node is steadily connected with.
+type Reports = BTreeMap<NodeId, BTreeSet<NodeId>>;
+
+pub(crate) struct Connectivity {
+    peers: Arc<Peers>,
+    raft: Raft,
+    connections: Mutex<BTreeMap<NodeId, Connection>>,
+}
+
+/// Calls to one member that it has answered, and calls from it.
+struct Connection {
+    outbound: Streak,
+    inbound: Streak,
+}
+
+/// The first and the last of a row of calls without a long pause.
+#[derive(Clone, Copy)]
+struct Streak {
+    first: Instant,
+    last: Instant,
+}
+
+impl Streak {
+    fn extend(&mut self, now: Instant) {
+        let first = if now - self.last > STEADY_PAUSE_MAX { now } else { self.first };
+        *self = Streak { first, last: now };
+    }
+
+    fn is_steady(&self, now: Instant) -> bool {
+        now - self.last <= STEADY_PAUSE_MAX && self.last - self.first >= STEADY_AFTER
+    }
+
+    fn is_lost(&self, now: Instant) -> bool {
+        now - self.last > LOST_AFTER
+    }
+}
+
+impl Connectivity {
+    pub fn new(peers: Arc<Peers>, raft: Raft) -> Connectivity {
+        Connectivity { peers, raft, connections: Mutex::default() }
+    }
+
+    /// Notes a call from a member, and returns the answer.
+    pub fn answer(&self, from: NodeId) -> pb::ConnectivityReply {
+        let now = runtime::now();
+        if let Some(connection) = self.connections.lock().get_mut(&from) {
+            connection.inbound.extend(now);
+        }
+        let steady = self.connected_members(|streak| streak.is_steady(now));
+        pb::ConnectivityReply { envelope: None, connected: steady.iter().map(|node| node.0).collect() }
+    }
+
+    pub async fn run(self: Arc<Self>) {
+        let mut transferred_at: Option<Instant> = None;
+        loop {
+            let next_round = runtime::now() + ROUND;
+            let reports = self.call_members().await;
+            if transferred_at.is_none_or(|at| runtime::now() - at >= TRANSFER_PAUSE)
+                && self.transfer_lead(&reports).await
+            {
+                transferred_at = Some(runtime::now());
+            }
+            runtime::sleep(next_round.remaining()).await;
+        }
+    }
+
+    async fn call_members(&self) -> Reports {
+        let members = self.peers.members();
+        self.track(&members);
+        let call = async |node: NodeId| {
+            let reply: pb::ConnectivityReply =
+                self.peers.call(node, pb::ConnectivityRequest::default(), ROUND).await.ok()?;
+            self.connections.lock().get_mut(&node)?.outbound.extend(runtime::now());
+            let is_member = |other: &NodeId| *other != node && (members.contains(other) || *other == self.peers.node());
+            Some((node, reply.connected.into_iter().map(NodeId).filter(is_member).collect()))
+        };
+        join_all(members.iter().copied().map(call)).await.into_iter().flatten().collect()
+    }
+
+    /// Keeps one entry for each member. A new one begins as neither steady nor lost.
+    fn track(&self, members: &BTreeSet<NodeId>) {
+        let now = runtime::now();
+        let new = Streak { first: now, last: now };
+        let mut connections = self.connections.lock();
+        connections.retain(|node, _| members.contains(node));
+        for node in members {
+            connections.entry(*node).or_insert(Connection { outbound: new, inbound: new });
+        }
+    }
+
+    /// The members for which `works` holds in both directions.
+    fn connected_members(&self, works: impl Fn(&Streak) -> bool) -> BTreeSet<NodeId> {
+        let connections = self.connections.lock();
+        let connected = connections.iter().filter(|(_, both)| works(&both.outbound) && works(&both.inbound));
+        connected.map(|(node, _)| *node).collect()
+    }
+
+    /// Transfers the lead if this node has it and a voter is better connected. True if it did.
+    async fn transfer_lead(&self, reports: &Reports) -> bool {
+        let now = runtime::now();
+        let own = self.connected_members(|streak| !streak.is_lost(now));
+        let Some((voters, caught_up)) = self.voters_if_leading() else { return false };
+        let Some(successor) = choose_successor(own.len(), reports, &voters, &caught_up) else { return false };
+        let lost: Vec<u64> = self.peers.members().difference(&own).map(|node| node.0).collect();
+        tracing::warn!(
+            ?lost,
+            successor = successor.0,
+            "this leader cannot call these members, or they cannot call it: it transfers the lead to a better connected node"
+        );
+        self.raft.trigger().transfer_leader(successor.0).await.is_ok()
+    }
+
+    /// The voters, and the members that have nearly all of the log. `None` unless this node leads, and while the voters change.
+    fn voters_if_leading(&self) -> Option<(BTreeSet<NodeId>, BTreeSet<NodeId>)> {
+        let wanted = self.peers.roster()?.voters();
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let last = metrics.last_log_index?;
+        let matched = metrics.replication.as_ref()?.iter();
+        let caught_up = matched.filter(|(_, at)| at.is_some_and(|at| at.index + CAUGHT_UP_WITHIN >= last));
+        let [voters] = &metrics.membership_config.membership().get_joint_config()[..] else { return None };
+        let voters: BTreeSet<NodeId> = voters.iter().copied().map(NodeId).collect();
+        (voters == wanted).then(|| (voters, caught_up.map(|(node, _)| NodeId(*node)).collect()))
+    }
+}
+
+/// The best connected voter that can win an election, if it is connected with more members than the leader's `own_count`. Each
+/// transfer raises that number, so the lead does not go round in circles.
+fn choose_successor(
+    own_count: usize,
+    reports: &Reports,
+    voters: &BTreeSet<NodeId>,
+    caught_up: &BTreeSet<NodeId>,
+) -> Option<NodeId> {
+    let can_win = |(node, connected): &(&NodeId, &BTreeSet<NodeId>)| {
+        voters.contains(node) && caught_up.contains(node) && connected.intersection(voters).count() >= voters.len() / 2
+    };
+    let best = reports.iter().filter(can_win).max_by_key(|(_, connected)| connected.len());
+    best.filter(|(_, connected)| connected.len() > own_count).map(|(node, _)| *node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(nodes: &[u64]) -> BTreeSet<NodeId> {
+        nodes.iter().copied().map(NodeId).collect()
+    }
+
+    /// Node 1 leads, nodes 1 to 3 vote.
+    fn successor(own_count: usize, reports: &[(u64, &[u64])], caught_up: &[u64]) -> Option<u64> {
+        let reports = reports.iter().map(|(node, connected)| (NodeId(*node), set(connected))).collect();
+        choose_successor(own_count, &reports, &set(&[1, 2, 3]), &set(caught_up)).map(|node| node.0)
+    }
+
+    #[test]
+    fn successor_is_the_voter_with_the_most_connections() {
+        assert_eq!(successor(2, &[(2, &[1, 3, 4, 5]), (3, &[1, 2, 4])], &[2, 3]), Some(2));
+        assert_eq!(successor(2, &[(2, &[1, 3]), (3, &[1, 2])], &[2, 3]), None, "it is no better");
+    }
+
+    #[test]
+    fn successor_must_be_able_to_win_the_election() {
+        assert_eq!(successor(1, &[(4, &[1, 2, 3])], &[4]), None, "a learner");
+        assert_eq!(successor(1, &[(2, &[1, 3])], &[3]), None, "its log is behind");
+        assert_eq!(successor(1, &[(2, &[4, 5, 6])], &[2]), None, "it is connected with no other voter");
+    }
+}
