@@ -75,12 +75,17 @@ pub struct Host {
     pub namespace: String,
     pub ip: Ipv4Addr,
     pub region: Region,
+    /// `TMPDIR` of the host's processes. The run removes it, even after it had to kill them.
+    #[serde(default)]
+    pub temp: PathBuf,
 }
 
 impl Host {
     /// A command that runs `program` on this host, under the process id of the spawned child. The end of the run kills it.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        command_in(&self.namespace, program)
+        let mut command = command_in(&self.namespace, program);
+        command.env("TMPDIR", &self.temp);
+        command
     }
 }
 

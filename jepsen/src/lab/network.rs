@@ -11,6 +11,7 @@ use claviger_harness::{About, Result};
 use serde_json::Value;
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -28,8 +29,14 @@ done
 const DELETE_NAMESPACES: &str = r#"for file in /run/netns/"$1"-*; do ip netns delete "${file##*/}"; done"#;
 
 /// Describes a host. `number` is the last byte of its addresses.
-pub fn describe_host(prefix: &str, name: &str, number: u8, region: Region) -> Host {
-    Host { name: name.into(), namespace: format!("{prefix}-{name}"), ip: Ipv4Addr::new(10, 77, 0, number), region }
+pub fn describe_host(prefix: &str, name: &str, number: u8, region: Region, temp: &Path) -> Host {
+    Host {
+        name: name.into(),
+        namespace: format!("{prefix}-{name}"),
+        ip: Ipv4Addr::new(10, 77, 0, number),
+        region,
+        temp: temp.into(),
+    }
 }
 
 /// Kills every process on the hosts of a run.
@@ -61,7 +68,7 @@ impl Network {
         // In a group of its own, the guardian survives Ctrl-C.
         shell.env("PATH", search_path()).process_group(0);
         let guardian = shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().about("sh")?;
-        let router = describe_host(prefix, "router", ROUTER_NUMBER, Region::North);
+        let router = describe_host(prefix, "router", ROUTER_NUMBER, Region::North, &run.observer.temp);
         let switch = format!("{prefix}-switch");
         let regional: Vec<&Host> = run.nodes.iter().map(|node| &node.host).chain(&run.clients).collect();
         let filtered_ports = regional.iter().map(|host| port_of(host)).collect();

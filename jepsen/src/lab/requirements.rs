@@ -3,7 +3,7 @@
 use super::run_tool;
 use crate::nemesis::Nemesis;
 use crate::power::rights::{self, is_installed};
-use crate::workload::Workload;
+use crate::workload::{Workload, prometheus_path};
 use std::process::Command;
 
 /// Programs, and the Debian packages that have them.
@@ -29,7 +29,7 @@ pub fn list_missing(workloads: &[Workload], nemeses: &[Nemesis]) -> Vec<String> 
         missing.push("root, for network namespaces and mounts".to_owned());
     }
     let mut programs = PROGRAMS.to_vec();
-    if workloads.contains(&Workload::Truth) {
+    if workloads.contains(&Workload::Truth) && !prometheus_path().is_file() {
         programs.push(("prometheus", "prometheus"));
     }
     if nemeses.iter().any(|nemesis| nemesis.needs_clock()) {

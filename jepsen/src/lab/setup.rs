@@ -38,15 +38,15 @@ pub fn describe_run(
         let name = format!("n{number}");
         Node {
             id: number.into(),
-            host: describe_host(prefix, &name, number, region),
+            host: describe_host(prefix, &name, number, region, home),
             initial_role,
             data: home.join(format!("mounts/{name}/data")),
             log: format!("logs/{name}.log").into(),
         }
     };
-    let mut clients = vec![describe_host(prefix, "client-north", 101, Region::North)];
+    let mut clients = vec![describe_host(prefix, "client-north", 101, Region::North, home)];
     if has_far_region {
-        clients.push(describe_host(prefix, "client-south", 102, Region::South));
+        clients.push(describe_host(prefix, "client-south", 102, Region::South, home));
     }
     let [administrator, auditor, billing, shipping] = CALLERS.map(|(kind, name)| Identity {
         uri: uri(kind, name),
@@ -63,7 +63,7 @@ pub fn describe_run(
         nodes: (1..).zip(roles.concat()).map(describe_node).collect(),
         ports: PORTS,
         clients,
-        observer: describe_host(prefix, "observer", 200, Region::North),
+        observer: describe_host(prefix, "observer", 200, Region::North, home),
         programs,
         ca: home.join("pki/callers/ca.crt"),
         administrator,

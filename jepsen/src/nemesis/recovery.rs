@@ -63,6 +63,7 @@ fn continue_with(cluster: &mut Cluster, left: &[NodeId]) -> Result<Mandate> {
     cluster.process(mandate.node)?.wait(PATIENCE)?;
     cluster.start_nodes(&survivor)?;
     retry(PATIENCE, || {
+        operator.read_status(&survivor)?;
         operator.hold_ceremony(&survivor, &CUSTODIANS[..THRESHOLD])?;
         operator.require_as(ADMINISTRATOR, &survivor, "operator status --wait 3")
     })?;

@@ -52,7 +52,7 @@ impl Card {
         let seconds = match self.nemesis {
             Nemesis::MemberResize | Nemesis::RegionSwitch => 10,
             Nemesis::RollingRestart => 15,
-            Nemesis::Recovery => 25,
+            Nemesis::Recovery => 35,
             _ => 4,
         };
         self.hold + Duration::from_secs(seconds) + CALM

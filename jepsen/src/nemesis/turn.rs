@@ -130,7 +130,7 @@ impl Turn<'_, '_> {
     /// Writes the faults. Those that have not recovered get `otherwise` as the time of their recovery.
     pub fn record_faults(&mut self, otherwise: Option<u64>) -> Result<()> {
         for mut fault in std::mem::take(&mut self.faults) {
-            if !fault.took_effect {
+            if !fault.took_effect && otherwise.is_none() {
                 say(format_args!("         {} had no effect", fault.nemesis));
             }
             if fault.healed == 0 {
