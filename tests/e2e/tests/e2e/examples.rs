@@ -1,8 +1,10 @@
 //! What callers read: the examples of the client library and of Python do what they say, against a real node.
 
+use claviger_harness::cluster::Cluster;
 use claviger_harness::development::{Banner, banner, start};
 use claviger_harness::folder::Folder;
 use claviger_harness::process::Process;
+use claviger_harness::stage::{WITNESS, alone, create};
 use claviger_harness::tool::{Tool, example};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -114,4 +116,42 @@ fn the_python_example_does_what_it_says() {
     let opened = house.program.run_with(&["encrypt", "--key", "python"], b"x").unwrap();
     assert_eq!(opened.code, 0, "the key that Python made is there: {}", opened.stderr);
     house.node.kill().unwrap();
+}
+
+/// Encrypts 30 times at the addresses in its second argument, with the example's options but without health checks, as grpc-js would.
+/// After ten answers it pauses the process in its fourth argument. A call that fails ends it.
+const KEEP_ENCRYPTING: &str = r#"
+import json, os, signal, sys, tempfile
+sys.path.insert(0, sys.argv[1])
+import example
+config = json.loads(dict(example.OPTIONS)["grpc.service_config"])
+del config["healthCheckConfig"]
+example.OPTIONS[:] = {**dict(example.OPTIONS), "grpc.service_config": json.dumps(config)}.items()
+# A list of addresses is no name for TLS.
+example.OPTIONS.append(("grpc.ssl_target_name_override", "127.0.0.1"))
+example.CALL_SECONDS = 6
+with tempfile.TemporaryDirectory() as folder:
+    example.generate(folder)
+    caller = example.Caller(example.connect(sys.argv[2]))
+    for count in range(30):
+        if count == 10:
+            os.kill(int(sys.argv[4]), signal.SIGSTOP)
+        caller.encrypt(sys.argv[3], b"x", {})
+"#;
+
+#[test]
+fn plain_grpc_gets_past_a_sealed_node_that_then_hangs() {
+    if !python() {
+        return;
+    }
+    alone(async {
+        let cluster = Cluster::start_open(3, "plain-grpc").await.unwrap();
+        create(&cluster, WITNESS).await.unwrap();
+        cluster.tool_at(2, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
+        let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address().to_string()).collect();
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../client/python");
+        let (target, pid) = (format!("ipv4:{}", addresses.join(",")), cluster.node(2).unwrap().pid().unwrap());
+        let words = ["-B", "-c", KEEP_ENCRYPTING, folder, &target, WITNESS, &pid.to_string()];
+        said(&cluster.tool(&cluster.service), Command::new(PYTHON).args(words));
+    });
 }
