@@ -44,7 +44,12 @@ impl Liar {
                     node.environment.push(("LD_PRELOAD".into(), library.clone()));
                 }
             }
-            Liar::Early => cluster.nodes.iter_mut().for_each(|node| node.program = "claviger-hasty".into()),
+            Liar::Early => {
+                for node in &mut cluster.nodes {
+                    node.program = "claviger-planted".into();
+                    node.environment.push(("PLANTED_BUG".into(), "answer-before-sync".into()));
+                }
+            }
         }
         Ok(())
     }

@@ -45,8 +45,7 @@ use config::{Config, Unseal};
 use data_folder::FolderGone;
 use pin::Pin;
 use std::{error::Error, fmt::Write, net::SocketAddr, path::Path, sync::Arc};
-use wiring::Around;
-pub use wiring::{Beside, Layer};
+pub use wiring::Hooks;
 
 const _: () = assert!(!claviger_core::MUTANTS, "a daemon is never built with planted bugs");
 
@@ -63,7 +62,7 @@ pub fn run(file: &Path, ticket: Option<&Path>) -> Done {
     logs::start(&config.log);
     hardening::harden()?;
     let ticket = ticket.map(|file| tls::ticket(file, config.node.id)).transpose()?;
-    wiring::run(config, None, ticket, Around::default())
+    wiring::run(config, None, ticket, Hooks::default())
 }
 
 /// Whether a person must act before the node is started again.
@@ -78,27 +77,15 @@ pub fn is_for_people(why: &(dyn Error + 'static)) -> bool {
         || why.downcast_ref::<Ended>().is_some_and(|ended| ended.for_people)
 }
 
-/// Like [`run`], with a layer between the node and its disk, for tests of disk faults.
+/// Like [`run`], with hooks: for planted bugs, and for services to measure against.
 ///
 /// # Errors
 /// As [`run`].
-pub fn run_on(file: &Path, layer: Layer) -> Done {
+pub fn run_with(file: &Path, hooks: Hooks) -> Done {
     let config = Config::load(file)?;
     logs::start(&config.log);
     hardening::harden()?;
-    wiring::run(config, None, None, Around { layer, ..Around::default() })
-}
-
-/// Like [`run`], with further services beside the node's own, to measure their cost. They have the same TLS and limits,
-/// but the node does not authorize their callers.
-///
-/// # Errors
-/// As [`run`].
-pub fn run_beside(file: &Path, beside: Beside) -> Done {
-    let config = Config::load(file)?;
-    logs::start(&config.log);
-    hardening::harden()?;
-    wiring::run(config, None, None, Around { beside, ..Around::default() })
+    wiring::run(config, None, None, hooks)
 }
 
 /// Runs a development node, which unseals itself, in a folder of its own.
@@ -115,7 +102,7 @@ pub fn develop(data: &Path, listen: SocketAddr, short_periods: bool, protocols: 
     let mut home = dev::Home::take(&data, listen)?;
     (home.short_periods, home.config.protocols) = (short_periods, protocols);
     logs::start(&home.config.log);
-    wiring::run(home.config.clone(), Some(home), None, Around::default())
+    wiring::run(home.config.clone(), Some(home), None, Hooks::default())
 }
 
 /// Creates the key that `[hsm]` names inside its token, and returns a report. `pin_file` replaces the PIN file of the

@@ -21,7 +21,7 @@ use claviger_core::crypto::SigningKey;
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::ticket::Ticket;
 use claviger_env::disk::Disk;
-use claviger_env::network::PeerCertificate;
+use claviger_env::network::{Network, PeerCertificate};
 use claviger_pkcs11::Pkcs11Hsm;
 use claviger_rocks::Rocks;
 use claviger_server::{Connection, Env, Module, Node, NodeConfig, Timings};
@@ -49,22 +49,18 @@ const DAY_SECONDS: u64 = 86_400;
 
 type StartError = Box<dyn Error>;
 
-/// Wraps the node's disk. Only tests do that.
-pub type Layer = fn(Arc<dyn Disk>) -> Arc<dyn Disk>;
-
-/// Adds services beside the node's own. Only measurements do that.
-pub type Beside = fn(Routes) -> Routes;
-
 /// Hooks for tests and measurements. By default they change nothing.
 #[derive(Clone, Copy)]
-pub struct Around {
-    pub layer: Layer,
-    pub beside: Beside,
+pub struct Hooks {
+    pub disk: fn(Arc<dyn Disk>) -> Arc<dyn Disk>,
+    pub network: fn(Arc<dyn Network>) -> Arc<dyn Network>,
+    /// Services that this adds have the same TLS and limits, but the node does not authorize their callers.
+    pub routes: fn(Routes, &Arc<Node>) -> Routes,
 }
 
-impl Default for Around {
+impl Default for Hooks {
     fn default() -> Self {
-        Around { layer: |disk| disk, beside: |routes| routes }
+        Hooks { disk: |disk| disk, network: |network| network, routes: |routes, _| routes }
     }
 }
 
@@ -72,7 +68,7 @@ impl Default for Around {
 ///
 /// # Errors
 /// Why the node could not start, or had to end.
-pub fn run(config: Config, home: Option<Home>, ticket: Option<Ticket>, around: Around) -> Result<(), StartError> {
+pub fn run(config: Config, home: Option<Home>, ticket: Option<Ticket>, hooks: Hooks) -> Result<(), StartError> {
     hardening::keep_out_of_swap();
     // Chosen here: otherwise a library might choose another provider.
     aws_lc_rs::default_provider().install_default().map_err(|_| "a TLS provider was installed before ours")?;
@@ -81,7 +77,7 @@ pub fn run(config: Config, home: Option<Home>, ticket: Option<Ticket>, around: A
         builder.worker_threads(config.limits.threads);
     }
     let runtime = builder.enable_all().build()?;
-    let done = runtime.block_on(live(config, home, ticket, around));
+    let done = runtime.block_on(live(config, home, ticket, hooks));
     // Tasks that wait for a disk or a peer must not keep the process from ending.
     runtime.shutdown_timeout(Duration::from_millis(DRAIN_MS_MAX));
     done
@@ -110,7 +106,7 @@ impl Sockets {
     }
 }
 
-async fn live(config: Config, home: Option<Home>, ticket: Option<Ticket>, around: Around) -> Result<(), StartError> {
+async fn live(config: Config, home: Option<Home>, ticket: Option<Ticket>, hooks: Hooks) -> Result<(), StartError> {
     let mut ends = Ends::listen()?;
     // From the start, because a SIGHUP without a handler ends the process.
     let hangup = signal(SignalKind::hangup())?;
@@ -124,8 +120,8 @@ async fn live(config: Config, home: Option<Home>, ticket: Option<Ticket>, around
     let addresses = sockets.addresses()?;
     let disk = Arc::new(Rocks::open(&config.node.data_dir, Box::new(end_at_once))?);
     let env = Env {
-        disk: (around.layer)(disk.clone()),
-        network: Arc::new(PeerNetwork::new(tls.clone(), clock.clone())),
+        disk: (hooks.disk)(disk.clone()),
+        network: (hooks.network)(Arc::new(PeerNetwork::new(tls.clone(), clock.clone()))),
         clock,
         entropy: Arc::new(MachineEntropy),
     };
@@ -137,7 +133,7 @@ async fn live(config: Config, home: Option<Home>, ticket: Option<Ticket>, around
     }
     let node = Arc::new(Node::start(env, node_config).await?);
     identity_file::write(&config, &identity);
-    let running = Running::start(&config, &node, &tls, disk.clone(), sockets, around.beside);
+    let running = Running::start(&config, &node, &tls, disk.clone(), sockets, hooks);
     let told = node.clone();
     let following = tokio::spawn(tls.follow(hangup, move |failed| told.set_reload_failed(failed)));
     if let Some(home) = &home {
@@ -264,13 +260,13 @@ impl Running {
         tls: &Arc<LiveTls>,
         disk: Arc<Rocks>,
         sockets: Sockets,
-        beside: Beside,
+        hooks: Hooks,
     ) -> Running {
         let (stop_callers, callers_stopped) = watch::channel(false);
         let (stop_peers, peers_stopped) = watch::channel(false);
         let [of_callers, of_peers, of_kmip, of_transit] =
             node.metrics().register(|r| Traffic::register(r, ["clients", "peers", "kmip", "transit"]));
-        let mut routes = beside(node.routes());
+        let mut routes = (hooks.routes)(node.routes(), node);
         if config.protocols.google {
             routes = claviger_google::add_to(routes, node.service().clone());
         }
