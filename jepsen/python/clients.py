@@ -21,7 +21,7 @@ from history import NETWORK_ERRORS, REPOSITORY, Json, Run, describe, request
 sys.path.insert(0, str(REPOSITORY / "client" / "python"))
 import example  # noqa: E402
 
-GRPC_PERIOD_SECONDS = 0.25
+GRPC_PERIOD_SECONDS = 0.3
 PROTOCOL_PERIOD_SECONDS = 0.5
 
 # KMIP 1.2, section 9.1: the tags without their prefix 0x4200, the item types, and two enumeration values.

@@ -22,7 +22,7 @@ const STRIPS_TOP: i64 = PLOT_BOTTOM + 40;
 const STRIP_PITCH: i64 = 40;
 const LABEL_CHARS_MAX: usize = 44;
 /// An observation is drawn until the next one, but for this long at most.
-const OBSERVATION_HOLD: Nanos = 3 * SECOND;
+const OBSERVATION_HOLD: Nanos = 6 * SECOND;
 
 // Okabe and Ito's colours, which stay distinct for colour-blind readers.
 const BLUE: &str = "#0072b2";

@@ -7,8 +7,8 @@ use claviger_harness::{About, Result};
 use std::io::Write;
 
 /// A measured gap can be one period shorter than the real one. The tightest bound is 500 ms.
-const ENCRYPT_PERIOD_MS: u64 = 125;
-const WRITE_PERIOD_MS: u64 = 250;
+const ENCRYPT_PERIOD_MS: u64 = 200;
+const WRITE_PERIOD_MS: u64 = 300;
 /// Starting a process and a TLS connection costs as much as many calls.
 const COMMAND_PERIOD_MS: u64 = 1_500;
 
@@ -46,7 +46,7 @@ async fn write_with_library(context: &Context) -> Result<()> {
 }
 
 async fn encrypt_with_command(context: &Context) -> Result<()> {
-    let mut pace = context.pace(COMMAND_PERIOD_MS);
+    let mut pace = context.scaled_pace(COMMAND_PERIOD_MS);
     while pace.tick().await {
         let (stdin, mut plaintext) = std::io::pipe()?;
         plaintext.write_all(PLAINTEXT.as_bytes())?;

@@ -1,7 +1,7 @@
 //! What the workloads of one process share: the run, the history's files, the pace, and the ways to call the cluster.
 
 use crate::history::{CALLS_FILE, Call, ClientKind, KeyState, OBSERVATIONS_FILE, Observation, Operation, Outcome};
-use crate::run_folder::{Host, Identity, Node, Run, now};
+use crate::run_folder::{Host, Identity, Node, NodeRole, Run, now};
 use claviger_client::{Client, Config, Error, Files, v1};
 use claviger_harness::{About, Result};
 use serde::Serialize;
@@ -45,6 +45,12 @@ impl Context {
         let mut interval = tokio::time::interval(Duration::from_millis(period_ms));
         interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
         Pace { interval, stopping: self.stopping.clone() }
+    }
+
+    /// `period_ms` with three nodes, and longer with more. Each node applies each change, so this keeps the load even.
+    pub fn scaled_pace(&self, period_ms: u64) -> Pace {
+        let members = self.run.nodes.iter().filter(|node| node.initial_role != NodeRole::Spare).count() as u64;
+        self.pace(period_ms * members.max(3) / 3)
     }
 
     /// A call that begins now.

@@ -5,12 +5,12 @@ use super::context::{Context, classify, create_request, key_name};
 use crate::history::{ClientKind, Operation, Outcome};
 use claviger_harness::Result;
 
-const PERIOD_MS: u64 = 700;
+const PERIOD_MS: u64 = 1_000;
 
 pub async fn run(context: &Context) -> Result<()> {
     let administrator = context.library(&context.run.administrator, &context.all_addresses())?;
     let service = context.library(&context.run.services[0], &context.all_addresses())?;
-    let mut pace = context.pace(PERIOD_MS);
+    let mut pace = context.scaled_pace(PERIOD_MS);
     let (mut number, mut rotates) = (0, false);
     while pace.tick().await {
         number += u32::from(!rotates);

@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-const PERIOD_MS: u64 = 1_000;
+const PERIOD_MS: u64 = 1_500;
 /// Each answer lists all versions of the key, so keys are replaced before they grow.
 const REQUESTS_PER_KEY: u32 = 20;
 /// How far back a late repetition reaches. This spans the usual fault.
@@ -16,7 +16,7 @@ const REPEATED_REQUESTS_MAX: usize = 30;
 
 pub async fn run(context: &Context, nodes: &[PinnedClient]) -> Result<()> {
     let mut random = ChaCha8Rng::seed_from_u64(context.run.seed);
-    let mut pace = context.pace(PERIOD_MS);
+    let mut pace = context.scaled_pace(PERIOD_MS);
     let (mut requests, mut created_key) = (Vec::new(), None);
     let rotate = |request: u32| {
         let call = context.begin(ClientKind::Once, Operation::RotateKey, &key_of(request));

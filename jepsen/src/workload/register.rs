@@ -12,7 +12,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 /// All clients call in the same period, within `JITTER_MS` of each other, so that a light load has concurrent calls.
-const PERIOD_MS: u64 = 400;
+const PERIOD_MS: u64 = 450;
 const JITTER_MS: u64 = 30;
 /// The search for an order grows with a key's calls, and exponentially with those of unknown outcome.
 const KEY_LIFETIME: Nanos = 10 * SECOND;
@@ -45,7 +45,7 @@ pub async fn run(context: &Context, nodes: &[PinnedClient]) -> Result<()> {
 
 async fn call_node(context: &Context, node: &PinnedClient, key: &RefCell<CurrentKey>) -> Result<()> {
     let mut random = ChaCha8Rng::seed_from_u64(context.run.seed ^ (node.node << 32));
-    let mut pace = context.pace(PERIOD_MS);
+    let mut pace = context.scaled_pace(PERIOD_MS);
     while pace.tick().await {
         tokio::time::sleep(Duration::from_millis(random.random_range(0..JITTER_MS))).await;
         let call = choose_call(context, node, &mut key.borrow_mut(), &mut random);

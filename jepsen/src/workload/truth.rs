@@ -12,7 +12,7 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 const PROBE_PERIOD_MS: u64 = 500;
 const HEALTH_PERIOD_MS: u64 = 1_000;
-const STATUS_PERIOD_MS: u64 = 2_500;
+const STATUS_PERIOD_MS: u64 = 2_000;
 /// `operator status` says with this that an asked node is sealed, and nothing about the cluster.
 const EXIT_SEALED: i32 = 2;
 
@@ -52,7 +52,7 @@ async fn observe_grpc_health(context: &Context, node: &PinnedClient) -> Result<(
 }
 
 async fn observe_status(context: &Context) -> Result<()> {
-    let mut pace = context.pace(STATUS_PERIOD_MS);
+    let mut pace = context.scaled_pace(STATUS_PERIOD_MS);
     while pace.tick().await {
         let members = context.run.read_members()?.all();
         let members = members.into_iter().map(|id| context.run.node(id)).collect::<Result<Vec<&Node>>>()?;
