@@ -161,13 +161,15 @@ fn divide_run(history: &History, client: ClientKind, host: &str) -> Vec<Period> 
     for fault in &history.faults {
         let time = extent(fault);
         let overlapping = history.faults.iter().map(extent).filter(|other| overlap(other, &time));
+        // A fault that touches all members and leaves a majority, such as packet loss, strands no client.
+        let spares_a_member = fault.members.all().iter().any(|node| !fault.nodes.contains(node));
         let situation = match classify(history, fault, host, region) {
             _ if overlapping.clone().count() > 1 => Situation::NoAnswerExpected,
             Situation::NodeLost
             | Situation::SeveralNodesLost
             | Situation::NearRegionSilent
             | Situation::DegradedLinks
-                if is_stranded(fault, &fault.nodes) =>
+                if spares_a_member && is_stranded(fault, &fault.nodes) =>
             {
                 Situation::NoAnswerExpected
             }
@@ -256,6 +258,22 @@ mod tests {
         history.cpu_pressure =
             vec![(0, 0), (10 * SECOND, SECOND), (14 * SECOND, 4 * SECOND), (20 * SECOND, 4 * SECOND)];
         assert_violation(&check(&history).0, "CPU pressure: 75 %");
+    }
+
+    #[test]
+    fn client_of_one_region_has_no_bound_only_if_its_whole_region_is_lost() {
+        let check_with = |nodes: &[NodeId]| {
+            let calls =
+                probes(1, 20_000..35_000).map(|call| Call { client: ClientKind::Kmip, host: "c".into(), ..call });
+            let mut history = history(calls, Default::default());
+            history.client_regions.insert("c".into(), Region::South);
+            history.node_regions = [(1, Region::North), (2, Region::North), (3, Region::South)].into();
+            history.faults.push(Fault { nodes: nodes.to_vec(), ..fault(FaultClass::DegradedLinks, 20_000..35_000) });
+            check(&history).0
+        };
+        assert_valid(&check_with(&[3]));
+        assert_violation(&check_with(&[1]), "degraded-links");
+        assert_violation(&check_with(&[1, 2, 3]), "degraded-links");
     }
 
     #[test]
