@@ -58,7 +58,7 @@ pub(super) fn delay_links(turn: &mut Turn) -> Result<()> {
         })
     };
     let description = format!("round trips of {ROUND_TRIP_MS} ms between {} and other voters", name_nodes(&slow));
-    turn.begin_fault(FaultClass::DegradedLinks, &slow, description);
+    turn.begin_fault(FaultClass::DegradedLinks, &[], description);
     let count_delayed = format!("{} counter", network.match_delayed());
     let table = network.add_rules(&[rule(&hosts_of(run, &slow), &hosts_of(run, &voters), &count_delayed)])?;
     set_delay(true)?;
@@ -200,7 +200,7 @@ fn plan_fault(nemesis: Nemesis, turn: &mut Turn) -> Result<LinkFault> {
         Nemesis::PacketLoss => {
             let action = format!("numgen random mod 100 < {LOSS_PERCENT} {DROP}");
             let rules = vec![rule(&nodes_and_clients, &nodes_and_clients, &action)];
-            LinkFault::new(DegradedLinks, &members, format!("{LOSS_PERCENT} % of all packets are lost"), rules)
+            LinkFault::new(DegradedLinks, &[], format!("{LOSS_PERCENT} % of all packets are lost"), rules)
         }
         Nemesis::PacketReset => {
             let ports = run.ports;
@@ -209,12 +209,7 @@ fn plan_fault(nemesis: Nemesis, turn: &mut Turn) -> Result<LinkFault> {
                 ports.grpc, ports.peers, ports.transit, ports.kmip
             );
             let description = format!("{RESET_PERCENT} % of the packets to a node's ports reset their connection");
-            LinkFault::new(
-                DegradedLinks,
-                &members,
-                description,
-                vec![rule(&nodes_and_clients, &hosts(&members), &action)],
-            )
+            LinkFault::new(DegradedLinks, &[], description, vec![rule(&nodes_and_clients, &hosts(&members), &action)])
         }
         _ => return Err(HarnessError::new(format!("{nemesis} is not made of nftables rules"))),
     })
