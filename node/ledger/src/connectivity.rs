@@ -27,6 +27,8 @@ const STEADY_PAUSE_MAX: Duration = Duration::from_millis(1_250);
 /// A connection is lost after this pause. It exceeds `STEADY_PAUSE_MAX` by more than two rounds, so no voter still reports a member
 /// that has stopped.
 const LOST_AFTER: Duration = Duration::from_millis(2_500);
+/// A leader that no member has called for this long has lost all connections. One connection may pause as long for lost packets.
+const UNCALLED_AFTER: Duration = Duration::from_millis(900);
 /// Least time between two transfers of the lead by one node.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 
@@ -88,7 +90,7 @@ impl Connectivity {
             let next_round = runtime::now() + ROUND;
             let reports = self.call_members().await;
             if transferred_at.is_none_or(|at| runtime::now() - at >= TRANSFER_PAUSE)
-                && self.transfer_lead(&reports).await
+                && self.transfer_lead(reports).await
             {
                 transferred_at = Some(runtime::now());
             }
@@ -128,11 +130,15 @@ impl Connectivity {
     }
 
     /// Transfers the lead if this node has it and a voter is better connected. True if it did.
-    async fn transfer_lead(&self, reports: &Reports) -> bool {
+    async fn transfer_lead(&self, mut reports: Reports) -> bool {
         let now = runtime::now();
-        let own = self.connected_members(|streak| !streak.is_lost(now));
+        let is_called = self.connections.lock().values().any(|both| now - both.inbound.last <= UNCALLED_AFTER);
+        let own = self.connected_members(|streak| is_called && !streak.is_lost(now));
+        if !is_called {
+            reports.values_mut().for_each(|connected| _ = connected.remove(&self.peers.node()));
+        }
         let Some((voters, caught_up)) = self.voters_if_leading() else { return false };
-        let Some(successor) = choose_successor(own.len(), reports, &voters, &caught_up) else { return false };
+        let Some(successor) = choose_successor(own.len(), &reports, &voters, &caught_up) else { return false };
         let lost: Vec<u64> = self.peers.members().difference(&own).map(|node| node.0).collect();
         tracing::warn!(
             ?lost,

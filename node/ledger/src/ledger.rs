@@ -39,8 +39,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest wait for a leader change before the read index is requested again.
-const RETRY_MS: u64 = 25;
+/// Longest wait for a leader change before the read index is requested again. It doubles while nothing changes.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// A handle to this node's replica of the ledger. Cheap to clone.
 #[derive(Clone)]
@@ -151,16 +152,18 @@ impl Ledger {
     /// for that long.
     pub async fn barrier_led_within(&self, stall: Duration, deadline: Duration) -> Result<Revision, Unavailable> {
         let (leader, deadline) = (runtime::now() + stall.min(deadline), runtime::now() + deadline);
+        let mut pause = RETRY_PAUSE_MIN;
         let confirmed = loop {
             let mut news = match runtime::timeout_at(leader, self.0.read_index.join()).await {
                 Ok(Ok(confirmed)) => break confirmed,
                 Ok(Err(news)) if leader.remaining() > Duration::ZERO && !self.0.halt.halted() => news,
                 Ok(Err(_)) | Err(_) => return Err(self.unavailable(Unavailable::NoQuorum)),
             };
-            // Try again when the leader changes, or after `RETRY_MS`.
-            if let Ok(Err(_)) = runtime::timeout(Duration::from_millis(RETRY_MS), news.changed()).await {
-                return Err(Unavailable::Stopped);
-            }
+            pause = match runtime::timeout(pause.min(leader.remaining()), news.changed()).await {
+                Ok(Ok(())) => RETRY_PAUSE_MIN,
+                Ok(Err(_)) => return Err(Unavailable::Stopped),
+                Err(_) => (pause * 2).min(RETRY_PAUSE_MAX),
+            };
         };
         let mut revision = *self.0.shared_state.revision.borrow();
         while revision.index < confirmed.index {

@@ -25,7 +25,7 @@ fn leader_that_cannot_be_called_transfers_the_lead() {
         let (cluster, leader, followers) = settled_cluster().await;
         cluster.hub.dropped.lock().extend(followers.map(|follower| (follower, leader)));
         for follower in followers {
-            cluster.node(follower).read_index(Duration::from_secs(4)).await.unwrap();
+            cluster.node(follower).read_index(Duration::from_millis(1_600)).await.unwrap();
         }
         let term = cluster.node(followers[0]).status().term;
         runtime::sleep(LIMIT * 12).await;
