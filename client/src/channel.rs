@@ -79,10 +79,10 @@ impl Line {
         *lock(&self.last_answer) = Some((now, now - sent));
     }
 
-    /// When the node counts as silent for a request that left at `sent`, unless it answers any call before. `factor` stretches the wait.
-    pub(crate) fn silent_at(&self, sent: Instant, factor: u32) -> Instant {
+    /// When the node counts as silent for a request that left at `sent`, unless it answers any call before.
+    pub(crate) fn silent_at(&self, sent: Instant) -> Instant {
         let (answered, took) = lock(&self.last_answer).unwrap_or((sent, Duration::ZERO));
-        sent.max(answered) + (2 * took).clamp(SILENCE_MIN, SILENCE_MAX) * factor
+        sent.max(answered) + (2 * took).clamp(SILENCE_MIN, SILENCE_MAX)
     }
 
     pub(crate) fn dialling_since(&self) -> Option<Instant> {

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, transport::Channel};
 const FIRST_DIAL: Duration = Duration::from_millis(300);
 /// The same for each further node. With five silent near nodes, a far one is dialled after 0.7 s.
 const NEXT_DIAL: Duration = Duration::from_millis(100);
-/// Least time that a near node has for a request before a far node gets it too.
+/// Least time from the start of a call until a far node gets a request that a near node still has.
 const BEFORE_FAR: Duration = Duration::from_secs(1);
 
 impl Client {
@@ -38,18 +38,17 @@ impl Client {
         let (mut dials, mut requests) = (FuturesUnordered::new(), FuturesUnordered::new());
         // Connections that wait for their turn, and the node and time of each request under way.
         let (mut connected, mut sent) = (VecDeque::new(), Vec::<(usize, Instant)>::new());
-        let mut next_dial = Instant::now();
+        let began = Instant::now();
+        let mut next_dial = began;
         loop {
             let now = Instant::now();
             let mut wake = match sent.last() {
                 None => Some(now),
                 Some(_) if repeat != Repeat::Always => None,
                 Some(&(index, at)) => {
-                    // Each further request waits twice as long, which bounds the copies of a slow call.
-                    let doubled = 1 << (sent.len() - 1).min(8);
-                    let silent = self.line(index).silent_at(at, doubled);
+                    let silent = self.line(index).silent_at(at);
                     let goes_far = !self.is_far(index) && retry.peek().is_some_and(|next| self.is_far(next));
-                    Some(if goes_far && connected.is_empty() { silent.max(at + BEFORE_FAR) } else { silent })
+                    Some(if goes_far && connected.is_empty() { silent.max(began + BEFORE_FAR) } else { silent })
                 }
             };
             if wake.is_some_and(|at| at <= now) {

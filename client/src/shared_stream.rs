@@ -135,7 +135,7 @@ impl Client {
         let mut outcome = std::pin::pin!(stream.ask(ask));
         loop {
             let has_others = self.indexes().len() > 1;
-            let until = if has_others { ends.min(self.line(stream.index).silent_at(sent, 1)) } else { ends };
+            let until = if has_others { ends.min(self.line(stream.index).silent_at(sent)) } else { ends };
             if until <= Instant::now() {
                 self.pass_over(stream.index);
                 return None;
