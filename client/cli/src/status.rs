@@ -1,5 +1,6 @@
 //! The status of the nodes and of the cluster.
 
+use crate::audit::logs::numbered;
 use crate::display::{ceremony_json, ceremony_text, runs, seal_state};
 use crate::failure::{EXIT_FAILED, EXIT_NOT_SERVING, EXIT_SEALED, Failure};
 use crate::members::{member_state, wanted, with_locations};
@@ -158,9 +159,12 @@ impl Status {
             );
         }
         text += &table(&["endpoint", "node", "state"], &self.nodes.iter().map(endpoint_row).collect::<Vec<_>>());
-        let links = self.broken_links();
-        if !links.is_empty() {
-            text += &format!("\n\n{}", links.join("\n"));
+        let serving: BTreeSet<u64> =
+            self.answers().filter(|said| said.serving == Some(true)).map(|said| said.node).collect();
+        let serving = (!serving.is_empty()).then(|| format!("Serving: {}.", numbered(serving.iter())));
+        let notes: Vec<String> = serving.into_iter().chain(self.broken_links()).collect();
+        if !notes.is_empty() {
+            text += &format!("\n\n{}", notes.join("\n"));
         }
         if let Some(cluster) = self.cluster() {
             // Nodes of 0.1.0 do not send their level.
@@ -310,8 +314,6 @@ fn state_and_wait(status: &v1::GetSealStatusResponse) -> String {
     let mut state = seal_state(status.state).to_owned();
     if let Some(reason) = own_reason(status).filter(|_| status.state() == v1::SealState::Open) {
         state += &format!(", but cannot answer: {}", explain(reason));
-    } else if status.serving == Some(true) {
-        state += ", serving";
     }
     if status.hsm == "away" {
         state += "; its HSM cannot be used, the node's log says why";
