@@ -10,6 +10,7 @@ use crate::membership_reconciler::CAUGHT_UP_WITHIN;
 use crate::peers::Peers;
 use crate::raft::Raft;
 use claviger_core::name::NodeId;
+use claviger_env::network::CallFailed;
 use claviger_env::runtime::{self, Instant};
 use claviger_proto::peer::v1 as pb;
 use futures_util::future::join_all;
@@ -31,6 +32,10 @@ const LOST_AFTER: Duration = Duration::from_millis(2_500);
 const UNCALLED_AFTER: Duration = Duration::from_millis(900);
 /// Least time between two transfers of the lead by one node.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(10);
+/// Some faults hit only the leader's connections, wherever the lead goes: dropped long packets, for example. So a node that has
+/// transferred the lead does not do so again for this long, unless it has since led for `RECOVERED_AFTER` with those connections.
+const REPEAT_PAUSE: Duration = Duration::from_secs(600);
+const RECOVERED_AFTER: Duration = Duration::from_secs(4);
 
 /// The members that each answering node is steadily connected with.
 type Reports = BTreeMap<NodeId, BTreeSet<NodeId>>;
@@ -45,6 +50,17 @@ pub(crate) struct Connectivity {
 struct Connection {
     outbound: Streak,
     inbound: Streak,
+    /// The last refusal, as from a node that starts or runs an older release.
+    refused_at: Instant,
+}
+
+/// What this node remembers of the times that it led.
+#[derive(Default)]
+struct LeadHistory {
+    leading_since: Option<Instant>,
+    transferred_at: Option<Instant>,
+    /// The members that it had lost at its last transfer, until it has led with them again.
+    lost: BTreeSet<NodeId>,
 }
 
 /// The first and the last of a row of calls without a long pause.
@@ -84,16 +100,21 @@ impl Connectivity {
         pb::ConnectivityReply { envelope: None, connected: steady.iter().map(|node| node.0).collect() }
     }
 
+    /// True if a member has neither answered nor called for some seconds. Callers need not wait long for it.
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        let (now, connections) = (runtime::now(), self.connections.lock());
+        let last_sign =
+            connections.get(&node).map(|both| both.outbound.last.max(both.inbound.last).max(both.refused_at));
+        last_sign.is_some_and(|at| now - at > LOST_AFTER)
+    }
+
     pub async fn run(self: Arc<Self>) {
-        let mut transferred_at: Option<Instant> = None;
+        let mut history = LeadHistory::default();
         loop {
             let next_round = runtime::now() + ROUND;
             let reports = self.call_members().await;
-            if transferred_at.is_none_or(|at| runtime::now() - at >= TRANSFER_PAUSE)
-                && self.transfer_lead(reports).await
-            {
-                transferred_at = Some(runtime::now());
-            }
+            self.update_history(&mut history);
+            self.transfer_lead(reports, &mut history).await;
             runtime::sleep(next_round.remaining()).await;
         }
     }
@@ -102,9 +123,15 @@ impl Connectivity {
         let members = self.peers.members();
         self.track(&members);
         let call = async |node: NodeId| {
-            let reply: pb::ConnectivityReply =
-                self.peers.call(node, pb::ConnectivityRequest::default(), ROUND).await.ok()?;
-            self.connections.lock().get_mut(&node)?.outbound.extend(runtime::now());
+            let reply = self.peers.call(node, pb::ConnectivityRequest::default(), ROUND).await;
+            if let Some(connection) = self.connections.lock().get_mut(&node) {
+                match reply {
+                    Ok(_) => connection.outbound.extend(runtime::now()),
+                    Err(CallFailed::Refused(_)) => connection.refused_at = runtime::now(),
+                    Err(CallFailed::Unreachable | CallFailed::Late) => {}
+                }
+            }
+            let reply: pb::ConnectivityReply = reply.ok()?;
             let is_member = |other: &NodeId| *other != node && (members.contains(other) || *other == self.peers.node());
             Some((node, reply.connected.into_iter().map(NodeId).filter(is_member).collect()))
         };
@@ -118,7 +145,7 @@ impl Connectivity {
         let mut connections = self.connections.lock();
         connections.retain(|node, _| members.contains(node));
         for node in members {
-            connections.entry(*node).or_insert(Connection { outbound: new, inbound: new });
+            connections.entry(*node).or_insert(Connection { outbound: new, inbound: new, refused_at: now });
         }
     }
 
@@ -129,23 +156,40 @@ impl Connectivity {
         connected.map(|(node, _)| *node).collect()
     }
 
-    /// Transfers the lead if this node has it and a voter is better connected. True if it did.
-    async fn transfer_lead(&self, mut reports: Reports) -> bool {
+    fn update_history(&self, history: &mut LeadHistory) {
+        let now = runtime::now();
+        history.leading_since = self.raft.is_leader().then(|| history.leading_since.unwrap_or(now));
+        if history.leading_since.is_some_and(|since| now - since >= RECOVERED_AFTER) {
+            let steady = self.connected_members(|streak| streak.is_steady(now));
+            if history.lost.iter().any(|node| steady.contains(node)) {
+                history.lost.clear();
+            }
+        }
+    }
+
+    /// Transfers the lead if this node has it and a voter is better connected.
+    async fn transfer_lead(&self, mut reports: Reports, history: &mut LeadHistory) {
         let now = runtime::now();
         let is_called = self.connections.lock().values().any(|both| now - both.inbound.last <= UNCALLED_AFTER);
         let own = self.connected_members(|streak| is_called && !streak.is_lost(now));
+        let lost: BTreeSet<NodeId> = self.peers.members().difference(&own).copied().collect();
+        let is_repeat = is_called && !lost.is_disjoint(&history.lost);
+        if history.transferred_at.is_some_and(|at| now - at < if is_repeat { REPEAT_PAUSE } else { TRANSFER_PAUSE }) {
+            return;
+        }
         if !is_called {
             reports.values_mut().for_each(|connected| _ = connected.remove(&self.peers.node()));
         }
-        let Some((voters, caught_up)) = self.voters_if_leading() else { return false };
-        let Some(successor) = choose_successor(own.len(), &reports, &voters, &caught_up) else { return false };
-        let lost: Vec<u64> = self.peers.members().difference(&own).map(|node| node.0).collect();
+        let Some((voters, caught_up)) = self.voters_if_leading() else { return };
+        let Some(successor) = choose_successor(own.len(), &reports, &voters, &caught_up) else { return };
         tracing::warn!(
-            ?lost,
+            lost = ?lost.iter().map(|node| node.0).collect::<Vec<_>>(),
             successor = successor.0,
             "this leader cannot call these members, or they cannot call it: it transfers the lead to a better connected node"
         );
-        self.raft.trigger().transfer_leader(successor.0).await.is_ok()
+        (history.transferred_at, history.lost) = (Some(now), if is_called { lost } else { BTreeSet::new() });
+        // Fails only if Raft has stopped.
+        let _ = self.raft.trigger().transfer_leader(successor.0).await;
     }
 
     /// The voters, and the members that have nearly all of the log. `None` unless this node leads, and while the voters change.
@@ -162,8 +206,7 @@ impl Connectivity {
     }
 }
 
-/// The best connected voter that can win an election, if it is connected with more members than the leader's `own_count`. Each
-/// transfer raises that number, so the lead does not go round in circles.
+/// The best connected voter that can win an election, if it is connected with more members than the leader's `own_count`.
 fn choose_successor(
     own_count: usize,
     reports: &Reports,

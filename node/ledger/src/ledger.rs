@@ -302,6 +302,11 @@ impl Ledger {
         self.0.peers.places(node)
     }
 
+    /// True if a member has neither answered nor called this node for some seconds.
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        self.0.handler.connectivity.is_silent(node)
+    }
+
     /// How often another node has started on its disk, as far as this node knows. 0 if unknown.
     pub fn known_starts(&self, node: NodeId) -> u64 {
         self.0.rollback_check.memory.of(node).start.map_or(0, |(number, _)| number)

@@ -100,3 +100,17 @@ fn far_follower_reads_within_four_round_trips_of_a_transfer() {
         assert!(waited <= FAR_ROUND_TRIP * 4, "{waited:?}");
     });
 }
+
+#[test]
+fn lead_settles_when_the_fault_follows_the_leader() {
+    simulate(async {
+        let (cluster, leader, [cut, bridge]) = settled_cluster().await;
+        let term = cluster.node(leader).status().term;
+        for _ in 0..600 {
+            let leader = leader_at(&cluster, bridge);
+            *cluster.hub.dropped.lock() = [(cut, leader), (leader, cut)].into();
+            runtime::sleep(Duration::from_millis(200)).await;
+        }
+        assert_eq!(cluster.node(bridge).status().term - term, 2, "each of the two transfers the lead once");
+    });
+}
