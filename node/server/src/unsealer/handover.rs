@@ -30,6 +30,8 @@ pub(super) const GIVEN_FOR: Duration = Duration::from_secs(30);
 const START_GRACE: Duration = Duration::from_secs(3);
 /// Longest wait for a peer's one-time key. Shares must be newer than a seal by this much to open the node.
 pub(super) const HELLO_WAIT: Duration = Duration::from_secs(2);
+/// How long a custodian waits for a member that has been silent for seconds. The attempts go on afterwards.
+const SILENT_MEMBER_WAIT: Duration = Duration::from_millis(750);
 /// Pause between two attempts. It grows up to [`BETWEEN_LATER_MAX`].
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(500);
 const BETWEEN_LATER_MAX: Duration = Duration::from_secs(10);
@@ -182,12 +184,19 @@ impl Unsealer {
     ) -> Vec<NodeId> {
         let until = self.service.env.clock.awake_and_asleep() + asked_for;
         let given = self.other_members().into_iter().map(|member| async move {
-            match self.give_patiently(&member, share_age, reason).await {
-                Ok(open) => open.then_some(member.node),
-                Err(why) => {
-                    tracing::warn!(node = member.node.0, why, "another node is not open yet; trying again");
-                    task(give_later(Arc::downgrade(self), member, (reason, share_age), until));
-                    None
+            let (node, unsealer) = (member.node, self.clone());
+            let mut giving = runtime::spawn(async move {
+                unsealer.give_patiently(&member, share_age, reason).await.unwrap_or_else(|why| {
+                    tracing::warn!(node = node.0, why, "another node is not open yet; trying again");
+                    task(give_later(Arc::downgrade(&unsealer), member, (reason, share_age), until));
+                    false
+                })
+            });
+            loop {
+                match runtime::timeout(SILENT_MEMBER_WAIT, &mut giving).await {
+                    Ok(open) => return open.is_ok_and(|open| open).then_some(node),
+                    Err(_) if self.service.ledger.is_silent(node) => return None,
+                    Err(_) => {}
                 }
             }
         });

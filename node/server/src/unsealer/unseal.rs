@@ -28,7 +28,7 @@ use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest time that a node looks for ceremonies at its peers.
+/// Longest time that a node looks for ceremonies at its peers. A peer that has been silent for seconds gets a quarter of it.
 const FIND_WAIT: Duration = Duration::from_secs(1);
 
 /// A running ceremony, with what custodians' tools need to verify it.
@@ -232,13 +232,11 @@ impl Unsealer {
     /// The ceremonies of all nodes that can be reached.
     pub(crate) async fn ceremonies(&self) -> Vec<Begun> {
         let find = peer::CeremonyRequest { step: Some(ceremony_request::Step::Find(peer::Find {})) };
-        let asked =
-            self.service.ledger.others().into_iter().map(|node| {
-                let find = find.clone();
-                async move {
-                    self.service.ask::<_, peer::CeremonyResponse>(node, FrameKind::Ceremony, &find, FIND_WAIT).await
-                }
-            });
+        let asked = self.service.ledger.others().into_iter().map(|node| {
+            let find = find.clone();
+            let limit = if self.service.ledger.is_silent(node) { FIND_WAIT / 4 } else { FIND_WAIT };
+            async move { self.service.ask::<_, peer::CeremonyResponse>(node, FrameKind::Ceremony, &find, limit).await }
+        });
         let mut all: Vec<Begun> = self.hosted().ok().flatten().into_iter().collect();
         let answers = join_all(asked).await;
         let view = self.service.ledger.view();
