@@ -18,7 +18,8 @@ impl Service {
             SealView::Uninitialized => Err(UnavailableReason::NotInitialized),
             SealView::Sealed => Err(UnavailableReason::Sealed),
             SealView::Open if self.audit_log.failed() => Err(UnavailableReason::AuditLogFull),
-            SealView::Open if self.ledger.confirmed_at().is_none() => {
+            // The probe has not ended yet: the process has just started, or was paused.
+            SealView::Open if !self.is_confirmed_within(2 * PROBE_EVERY + FRESH_FOR) => {
                 Err(self.current_probe_failure().unwrap_or(UnavailableReason::NoQuorum))
             }
             SealView::Open => self.current_probe_failure().map_or(Ok(()), Err),
