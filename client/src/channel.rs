@@ -21,6 +21,8 @@ const KEEP_ALIVE_ANSWER_MS: u64 = 5_000;
 /// A node counts as silent after twice the time of its last answer, within these bounds. So a long link does not count as silence.
 const SILENCE_MIN: Duration = Duration::from_millis(300);
 const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// An older answer says nothing about the latency. It may be the slow last one of a node that the client has left.
+const LATENCY_KEPT: Duration = Duration::from_secs(3);
 
 /// Why there is no connection to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +83,8 @@ impl Line {
 
     /// When the node counts as silent for a request that left at `sent`, unless it answers any call before.
     pub(crate) fn silent_at(&self, sent: Instant) -> Instant {
-        let (answered, took) = lock(&self.last_answer).unwrap_or((sent, Duration::ZERO));
+        let recent = lock(&self.last_answer).filter(|(answered, _)| sent.duration_since(*answered) < LATENCY_KEPT);
+        let (answered, took) = recent.unwrap_or((sent, Duration::ZERO));
         sent.max(answered) + (2 * took).clamp(SILENCE_MIN, SILENCE_MAX)
     }
 
