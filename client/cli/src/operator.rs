@@ -231,7 +231,7 @@ pub struct Watch {
     /// Keep running, and show each change, until interrupted.
     #[arg(long)]
     watch: bool,
-    /// Only check that every node in --addr can answer, whatever the others do. Exits with 2 if one is sealed, else with 1 if one cannot.
+    /// Only check that every node in --addr can answer, whatever the others do. Exits with 1 if one cannot. Writes no audit record.
     #[arg(long, conflicts_with_all = ["watch", "wait"])]
     ready: bool,
     /// Wait until every reachable node in --addr can answer and no member is sealed, N seconds at most.

@@ -131,8 +131,12 @@ impl Status {
         let mut text = String::new();
         if let Some((lost, voters)) = self.lost_majority() {
             text += &format!(
-                "NO MAJORITY: {lost} of {voters} nodes cannot be reached. Nothing is encrypted or decrypted.\n\n"
+                "NO MAJORITY: {lost} of {voters} nodes cannot be reached. Nothing is encrypted or decrypted.\n"
             );
+            if lost * 2 > voters {
+                text += "If these nodes are only cut off, they may still serve other callers.\n";
+            }
+            text += "\n";
         } else if !self.is_serving() {
             let why = self.not_serving().unwrap_or_else(|| "only retired nodes were reached".into());
             text += &format!("NO NODE CAN ANSWER ({why}). Nothing is encrypted or decrypted.\n\n");
@@ -214,9 +218,10 @@ pub async fn held(client: &Client) -> Result<Held, Failure> {
 /// A report if every member is open, so that no share is needed. Members whose address was not given count as other
 /// nodes report them.
 pub async fn nothing_to_open(client: &Client) -> Option<Report> {
-    let answers = ask_each(client).await.into_iter().filter_map(|(_, answer)| answer.ok());
-    let said: BTreeMap<u64, bool> = answers.map(|said| (said.node, said.state() == v1::SealState::Open)).collect();
-    if !said.values().any(|is_open| *is_open) {
+    let answers: Vec<_> = ask_each(client).await.into_iter().filter_map(|(_, answer)| answer.ok()).collect();
+    let said: BTreeMap<u64, bool> =
+        answers.iter().map(|said| (said.node, said.state() == v1::SealState::Open)).collect();
+    if !said.values().any(|is_open| *is_open) || answers.iter().any(|said| said.state() == v1::SealState::Sealed) {
         return None;
     }
     let all = client.newest_cluster_status().await.ok()?.nodes;
@@ -244,17 +249,19 @@ pub async fn ask_each(client: &Client) -> Vec<(Endpoint, Result<v1::GetSealStatu
     client.ask_each(OTHERS_WAIT, |node| async move { node.seal_status().await }).await
 }
 
-/// Whether every asked node can answer, whatever the others do. A node that can answer writes no audit record for this.
+/// Whether every asked node can answer, whatever the others do. Asks only `grpc.health.v1`, so that probes write no audit records.
 pub async fn check_ready(client: &Client) -> Result<Report, Failure> {
     let answers = client.ask_each(OTHERS_WAIT, |node| async move { node.is_serving().await }).await;
-    if answers.iter().all(|(_, serving)| matches!(serving, Ok(true))) {
-        return Ok(Report::new(json!({ "ready": true }), "ready"));
-    }
-    let status = Status::gather_own(client).await?;
-    let is_sealed = status.answers().any(|said| said.state() != v1::SealState::Open);
-    let rows = table(&["endpoint", "node", "state"], &status.nodes.iter().map(endpoint_row).collect::<Vec<_>>());
-    let exit = if is_sealed { EXIT_SEALED } else { EXIT_FAILED };
-    Ok(Report { json: json!({ "ready": false }), text: format!("not ready\n\n{rows}"), exit })
+    let problem = |(endpoint, serving): &(Endpoint, Result<bool, Error>)| match serving {
+        Ok(true) => None,
+        Ok(false) => Some(format!("not ready: {endpoint} is not serving; `claviger operator status` says why")),
+        Err(error) => Some(format!("not ready: {endpoint}: {}", why(error))),
+    };
+    let problems: Vec<String> = answers.iter().filter_map(problem).collect();
+    Ok(match problems.is_empty() {
+        true => Report::new(json!({ "ready": true }), "ready"),
+        false => Report { json: json!({ "ready": false }), text: problems.join("\n"), exit: EXIT_FAILED },
+    })
 }
 
 /// Waits until every asked node that answers is serving and no member is sealed, or for `limit`. Returns the last status.

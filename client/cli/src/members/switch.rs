@@ -132,7 +132,7 @@ impl Switch<'_> {
 pub(super) fn unchanged(go: &[u64]) -> String {
     let hint = match go {
         [] => String::new(),
-        go => format!(". To give the votes to {}, exchange the two lists", list(go)),
+        go => format!(". If you meant to give the votes to {}, exchange the two lists", list(go)),
     };
     format!("\nnothing was changed: the votes were like this already{hint}")
 }

@@ -24,7 +24,7 @@ fn the_readiness_check_follows_its_own_node_and_wait_counts_all_members() {
         let mut cluster = Cluster::start_open(3, "ready").await.unwrap();
         let [first, second] = [1, 2].map(|node| cluster.tool_at(node, &cluster.operator).unwrap());
         second.must(&["operator", "seal"]).unwrap();
-        await_ready_code(&second, 2).await;
+        await_ready_code(&second, 1).await;
         await_ready_code(&first, 0).await;
         assert_eq!(first.run(&["operator", "status"]).unwrap().code, 0);
         let waited = first.run(&["operator", "status", "--wait", "1"]).unwrap();
