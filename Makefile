@@ -185,10 +185,26 @@ else
 		$(if $(TIME),--time "$(TIME)") $(if $(SEED),--seed "$(SEED)") $(if $(NODES),--nodes "$(NODES)") $(if $(REGIONS),--regions "$(REGIONS)")
 endif
 
-# Four minutes with the set-up and the checkers. The seed changes with the commit.
+# Four minutes with the set-up and the checkers. Always the same faults, so that a red run can be repeated.
 .PHONY: jepsen-some
 jepsen-some:
-	@$(MAKE) --no-print-directory jepsen TIME=200 SEED=$$(cksum <<< $(COMMIT) | cut -d ' ' -f 1)
+	@$(MAKE) --no-print-directory jepsen TIME=215 SEED=1 NODES=3 REGIONS=1 \
+		NEMESIS=partition-leader,partition-client,port-leader-in,port-all,packet-long,pause-leader,kill-leader,disk-power-cut
+
+# Bug, workload, nemesis, and the checker that must report it.
+PLANTED := no-read-index,register,partition-follower,linearizable request-applied-twice,once,none,once \
+	health-follows-seal,truth,partition-follower,truth answer-before-sync,durable,disk-power-cut,'(durable|coverage)'
+
+.PHONY: jepsen-planted
+jepsen-planted: setup ## Does that suite find four planted bugs? (root, 4 minutes)
+	$(PROGRAMS)
+	@for line in $(PLANTED); do \
+		IFS=, read -r bug workload nemesis checker <<< "$$line"; \
+		PLANTED_BUG=$$bug $(TARGET)/ci/jepsen run --store $(TARGET)/jepsen --clavigerd $(TARGET)/ci/claviger-planted --seed 1 --nodes 3 \
+			--regions 1 --time 45 --workload $$workload --nemesis $$nemesis > $(TARGET)/planted.txt; \
+		grep -E -A 1 "^invalid +$$checker" $(TARGET)/planted.txt || { cat $(TARGET)/planted.txt; echo "$$bug was not found"; exit 1; }; \
+		echo "$$bug was found"; \
+	done
 
 .PHONY: powercut
 powercut: setup ## The power goes under three real nodes, again and again (root; N=20 cuts, SEED=n, ONLY=cuts|liars|damage)
