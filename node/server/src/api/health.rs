@@ -1,14 +1,29 @@
 //! `grpc.health.v1`: services that need keys report that they serve while the node can answer them, the others always do.
 
+use crate::service::Service;
 use claviger_proto::v1::{
     approvals_server::ApprovalsServer, audit_server::AuditServer, cluster_server::ClusterServer,
     crypto_server::CryptoServer, keys_server::KeysServer, objects_server::ObjectsServer, roles_server::RolesServer,
     seal_server::SealServer, security_keys_server::SecurityKeysServer,
 };
+use std::sync::Arc;
 use tonic::server::NamedService;
+use tonic::{Request, Response, Status};
 use tonic_health::ServingStatus;
-use tonic_health::pb::health_server::HealthServer;
+use tonic_health::pb::health_check_response::ServingStatus as WireStatus;
+use tonic_health::pb::health_server::{self, HealthServer};
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService};
+
+/// The services that need keys.
+const DATA_PLANE: [&str; 6] = [
+    <KeysServer<super::GrpcApi> as NamedService>::NAME,
+    <ObjectsServer<super::GrpcApi> as NamedService>::NAME,
+    <CryptoServer<super::GrpcApi> as NamedService>::NAME,
+    <RolesServer<super::GrpcApi> as NamedService>::NAME,
+    <ApprovalsServer<super::GrpcApi> as NamedService>::NAME,
+    <SecurityKeysServer<super::GrpcApi> as NamedService>::NAME,
+];
 
 #[derive(Clone)]
 pub struct Health {
@@ -34,21 +49,39 @@ impl Health {
 
     /// Sets the status of the services that need keys.
     pub async fn set_serving(&self, serving: bool) {
-        let status = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
-        let data_plane = [
-            <KeysServer<super::GrpcApi> as NamedService>::NAME,
-            <ObjectsServer<super::GrpcApi> as NamedService>::NAME,
-            <CryptoServer<super::GrpcApi> as NamedService>::NAME,
-            <RolesServer<super::GrpcApi> as NamedService>::NAME,
-            <ApprovalsServer<super::GrpcApi> as NamedService>::NAME,
-            <SecurityKeysServer<super::GrpcApi> as NamedService>::NAME,
-        ];
-        for name in data_plane {
-            self.reporter.set_service_status(name, status).await;
+        for name in DATA_PLANE {
+            self.reporter.set_service_status(name, status_of(serving)).await;
         }
     }
 
-    pub(super) fn server(&self) -> HealthServer<HealthService> {
-        HealthServer::new(HealthService::from_health_reporter(self.reporter.clone()))
+    pub(super) fn server(&self, service: Arc<Service>) -> HealthServer<LiveHealth> {
+        HealthServer::new(LiveHealth { reported: HealthService::from_health_reporter(self.reporter.clone()), service })
     }
+}
+
+/// Answers `Check` from the node's present health: after a pause of the process, the last report is out of date.
+pub(super) struct LiveHealth {
+    reported: HealthService,
+    service: Arc<Service>,
+}
+
+#[tonic::async_trait]
+impl health_server::Health for LiveHealth {
+    type WatchStream = <HealthService as health_server::Health>::WatchStream;
+
+    async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
+        if !DATA_PLANE.contains(&request.get_ref().service.as_str()) {
+            return self.reported.check(request).await;
+        }
+        let status = WireStatus::from(status_of(self.service.check_health().is_ok()));
+        Ok(Response::new(HealthCheckResponse { status: status.into() }))
+    }
+
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        self.reported.watch(request).await
+    }
+}
+
+fn status_of(serving: bool) -> ServingStatus {
+    if serving { ServingStatus::Serving } else { ServingStatus::NotServing }
 }

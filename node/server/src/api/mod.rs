@@ -95,7 +95,7 @@ pub fn routes(unsealer: &Arc<Unsealer>, health: &Health, reflection: bool) -> Ro
         membership: unsealer.membership.clone(),
     };
     let mut routes = Routes::builder();
-    routes.add_service(health.server());
+    routes.add_service(health.server(unsealer.service.clone()));
     macro_rules! serve {
         ($($server:ident),*) => {
             $(

@@ -30,8 +30,14 @@ fn every_service_of_an_open_node_is_said_to_serve() {
 /// Asserts that gRPC health, the status and the metric of a node all say `expected`.
 async fn assert_health(cluster: &TestCluster, node: u64, expected: Result<(), UnavailableReason>) {
     let req = HealthCheckRequest { service: "claviger.v1.Crypto".into() };
-    let grpc = HealthClient::new(cluster.node(node).routes()).check(req).await.unwrap().into_inner().status();
-    assert_eq!(grpc == ServingStatus::Serving, expected.is_ok(), "node {node}");
+    let mut client = HealthClient::new(cluster.node(node).routes());
+    let checked = client.check(req.clone()).await.unwrap().into_inner();
+    let watched = client.watch(req).await.unwrap().into_inner().message().await.unwrap().unwrap();
+    assert_eq!(
+        [checked, watched].map(|said| said.status() == ServingStatus::Serving),
+        [expected.is_ok(); 2],
+        "node {node}"
+    );
     assert_eq!(cluster.status(node).await.health, expected, "node {node}");
     let metric = format!("\nclaviger_serving {}\n", u8::from(expected.is_ok()));
     assert!(cluster.node(node).metrics_text().contains(&metric), "node {node}");
