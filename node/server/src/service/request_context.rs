@@ -6,7 +6,7 @@ use super::{AgeLimit, Patience, ReadOptions, Reading, Service};
 use crate::audit::{AuditLogFailed, Closed};
 use crate::authorizer;
 use crate::session::CallFailed;
-use claviger_core::audit::{AuditRecord, OutcomeWord};
+use claviger_core::audit::{AuditRecord, OutcomeWord, ResourceTag};
 use claviger_core::decide::{IdempotencyKey, Requested};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
@@ -54,6 +54,8 @@ struct Notes {
     /// Chunks of a stream that were sent.
     chunks: u64,
     proposed: Option<(TxnId, Digest)>,
+    /// The key or subject of that transaction. A node that is sealed before it writes the record could no longer name it.
+    proposed_resource: Option<ResourceTag>,
     /// Takes over the request if it is dropped: the task that learns the outcome of its transaction.
     successor: Option<oneshot::Sender<RequestContext>>,
     revision: u64,
@@ -365,7 +367,8 @@ impl RequestContext {
 
     /// Notes the proposed transaction, and the audit record that is stored with it.
     pub fn proposed(&self, txn: TxnId, intent: &AuditRecord) {
-        self.notes.lock().proposed = Some((txn, intent.intent_hash()));
+        let mut notes = self.notes.lock();
+        (notes.proposed, notes.proposed_resource) = (Some((txn, intent.intent_hash())), intent.resource);
     }
 
     /// Yields this request if it is dropped without an audit record, for the receiver to close. Replaces an earlier receiver.
@@ -526,7 +529,8 @@ impl RequestContext {
     }
 
     fn record(&self, notes: &Notes, outcome: OutcomeWord) -> AuditRecord {
-        self.service.audit_record(&self.entry(notes, outcome))
+        let record = self.service.audit_record(&self.entry(notes, outcome));
+        AuditRecord { resource: record.resource.or(notes.proposed_resource), ..record }
     }
 
     fn records_of_items(&self, notes: &Notes, whole: OutcomeWord) -> Vec<AuditRecord> {

@@ -1,9 +1,9 @@
-//! Errors that callers receive without a majority, or before the cluster is initialized.
+//! Errors that callers receive without a majority, or before the cluster is initialized; records of a node that is being sealed.
 
 use crate::node::NodeConfig;
-use crate::test_cluster::{LIMIT, TestCluster, simulate};
+use crate::test_cluster::{LIMIT, TestCluster, opens, simulate};
 use claviger_core::error::{Error, UnavailableReason};
-use claviger_core::name::NodeId;
+use claviger_core::name::{NodeId, TxnId};
 use claviger_core::policy::Operation;
 use claviger_env::runtime;
 use std::time::Duration;
@@ -55,5 +55,24 @@ fn refuses_at_once_what_only_a_cluster_can_do() {
             assert_eq!(refused, Err(UnavailableReason::NotInitialized.into()));
         }
         assert_eq!(runtime::now() - since, Duration::ZERO);
+    });
+}
+
+#[test]
+fn change_names_its_key_although_the_node_was_sealed_before_the_record() {
+    simulate(async {
+        let cluster = TestCluster::founded().await;
+        let node = cluster.node(1);
+        opens(&cluster, &node).await.unwrap();
+        let ctx = node.service().ctx(Some(&cluster.admin.der), Operation::UpdateKey);
+        ctx.about(&"tenants/default/keys/a".parse().unwrap());
+        let intent = ctx.intent();
+        ctx.proposed(TxnId([1; 16]), &intent);
+        cluster.seals_by_hand(1).await;
+        let next = node.next_audit_record();
+        ctx.finish(Ok(())).await.unwrap();
+        let records = node.audit_records_from(next);
+        let record = records.iter().find(|record| record.operation == Some(Operation::UpdateKey)).unwrap();
+        assert!(record.resource.is_some() && record.resource == intent.resource);
     });
 }
