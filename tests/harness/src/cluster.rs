@@ -136,11 +136,13 @@ impl Cluster {
         node.ready(&self.callers, &self.operator).await.map(drop)
     }
 
-    /// A node joins with a ticket, and answers; it has not caught up yet.
+    /// Starts a new node with a join ticket, and waits until the cluster lists it as a member. It may not have caught up yet.
     pub async fn join(&mut self, id: u64) -> Result<()> {
         let ticket = self.ticket(id)?;
         self.newcomer(id)?.ticket = Some(ticket);
-        self.restart(id).await.map(drop)
+        self.restart(id).await?;
+        // A node answers before it has asked to join.
+        self.settled("joined", |nodes| nodes.iter().any(|node| node.node == id)).await.map(drop)
     }
 
     /// Writes a ticket for a new node.

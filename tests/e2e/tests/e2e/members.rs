@@ -237,7 +237,6 @@ fn refuses_tickets_that_are_spent_and_changes_that_would_stop_the_cluster() {
         assert!(refused(&cluster, &["join", "3", "--ticket", path(&file)]).contains("no node ever had"));
         assert!(refused(&cluster, &["promote", "9"]).contains("not a member"));
         cluster.join(4).await.unwrap();
-        cluster.settled("joined", |nodes| wanted(nodes, 4).is_some()).await.unwrap();
         // The same ticket for another number, and once more on another disk.
         let spent = cluster.folder.join("node-4.ticket");
         cluster.newcomer(5).unwrap().ticket = Some(spent.clone());
