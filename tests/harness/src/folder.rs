@@ -77,18 +77,19 @@ impl Drop for Folder {
 mod tests {
     use super::*;
     use crate::process::Process;
+    use std::os::unix::process::ExitStatusExt;
+    use std::time::Duration;
 
     #[test]
     fn what_runs_in_a_folder_ends_with_it() {
         let folder = Folder::new("guard").unwrap();
-        let process = Process::start(&folder, "idle", Command::new("sleep").arg("600")).unwrap();
-        let (pid, path) = (process.pid(), folder.path().to_owned());
-        std::mem::forget(process);
-        assert!(Path::new(&format!("/proc/{pid}")).exists());
+        let mut process = Process::start(&folder, "idle", Command::new("sleep").arg("600")).unwrap();
+        let path = folder.path().to_owned();
+        assert!(process.ended().unwrap().is_none());
         drop(folder);
         assert!(!path.exists());
-        let state = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-        assert!(state.contains(") Z"), "still runs: {state}");
+        // The signal is sent by now, but the process ends only when it next gets a processor.
+        assert_eq!(process.wait(Duration::from_secs(30)).unwrap().signal(), Some(9));
     }
 
     #[test]
