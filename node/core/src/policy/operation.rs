@@ -54,9 +54,10 @@ mod sealed {
     impl Sealed for crate::object::ObjectPath {}
 }
 
-/// One line for each RPC: its number in the audit log (never reused), service, name, and scope.
+/// One line for each RPC: its number in the audit log (never reused), service, name, scope, the feature level that introduced
+/// it, and the older operation that audit records name in its place below that level. Operations of level 1 name themselves.
 macro_rules! operations {
-    ($($code:literal $service:ident $name:ident $on:ty;)+) => {
+    ($($code:literal $service:ident $name:ident $on:ty, $level:literal $older:ident;)+) => {
         /// Every RPC of `claviger.v1`, by its name there.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u16)]
@@ -75,6 +76,15 @@ macro_rules! operations {
             /// The name of the RPC, such as `CreateKey`.
             pub fn word(self) -> &'static str {
                 match self { $(Operation::$name => stringify!($name)),+ }
+            }
+
+            /// The lowest feature level at which every member reads this operation's number in a record.
+            pub const fn feature_level(self) -> FeatureLevel {
+                match self { $(Operation::$name => FeatureLevel($level)),+ }
+            }
+
+            const fn older_audit_name(self) -> Operation {
+                match self { $(Operation::$name => Operation::$older),+ }
             }
         }
 
@@ -96,118 +106,131 @@ macro_rules! operations {
 }
 
 operations! {
-    1  Keys    CreateKey              KeyName;
-    2  Keys    GetKey                 KeyName;
-    3  Keys    ListKeys               Segment;
-    4  Keys    UpdateKey              KeyName;
-    5  Keys    EnableKey              KeyName;
-    6  Keys    DisableKey             KeyName;
-    7  Keys    RotateKey              KeyName;
-    8  Crypto  Encrypt                KeyName;
-    9  Crypto  Decrypt                KeyName;
-    10 Seal    GetSealStatus          Cluster;
-    11 Seal    Initialize             Cluster;
-    12 Seal    AbandonInitialize      Cluster;
-    13 Seal    BeginUnseal            Cluster;
-    14 Seal    GetCeremony            Cluster;
-    15 Seal    OfferShare             Cluster;
-    16 Seal    SealNode               Cluster;
-    17 Seal    SealAll                Cluster;
-    18 Cluster GetClusterStatus       Cluster;
-    19 Cluster TransferLeader         Cluster;
-    20 Roles   SetRole                Cluster;
-    21 Roles   GetRole                Cluster;
-    22 Roles   ListRoles              Cluster;
-    23 Roles   DeleteRole             Cluster;
-    24 Roles   DenyCertificate        Cluster;
-    25 Roles   AllowCertificate       Cluster;
-    26 Roles   ListDeniedCertificates Cluster;
-    27 Audit   TailAudit              Cluster;
-    28 Audit   GetAuditHead           Cluster;
-    29 Crypto  ReEncrypt              KeyName;
-    30 Crypto  BatchEncrypt           Cluster;
-    31 Crypto  BatchDecrypt           Cluster;
-    32 Crypto  BatchReEncrypt         Cluster;
-    33 Crypto  Pipeline               Cluster;
-    40 Cluster CreateJoinTicket       Cluster;
-    41 Cluster SetMemberRole          Cluster;
-    42 Cluster RetireMember           Cluster;
-    43 Crypto  EncryptStream          KeyName;
-    44 Crypto  DecryptStream          KeyName;
-    45 Cluster SaveSnapshot           Cluster;
-    46 Seal    BeginRecovery          Cluster;
-    47 Seal    ConsentToRecovery      Cluster;
-    48 Cluster RestoreSnapshot        Cluster;
-    49 Seal    GetRecovery            Cluster;
-    50 Seal    RotateRoot             Cluster;
-    51 Seal    BeginResharing         Cluster;
-    52 Seal    GetResharing           Cluster;
-    53 Seal    ConsentToResharing     Cluster;
-    54 Seal    AddSlot                Cluster;
-    55 Seal    ListSlots              Cluster;
-    56 Seal    RemoveSlot             Cluster;
-    57 Seal    ListShares             Cluster;
-    58 Seal    ProveShare             Cluster;
-    59 Approvals ListApprovals        Cluster;
-    60 Approvals ApproveRequest       Cluster;
-    61 Approvals SetApprovalPolicy    Cluster;
-    62 Approvals WithdrawRequest      Cluster;
-    63 Seal    ListTranscripts        Cluster;
-    64 Seal    RequireSlots           Cluster;
-    65 Seal    RotateBarrier          Cluster;
-    66 Crypto  GenerateDataKey        KeyName;
-    67 Crypto  GenerateRandomBytes    Cluster;
-    68 Crypto  GenerateMessageKey     KeyName;
-    69 Crypto  OpenMessageKey         KeyName;
-    70 Crypto  Sign                   KeyName;
-    71 Crypto  Verify                 KeyName;
-    72 Crypto  Decapsulate            KeyName;
-    73 Keys    GetPublicKey           KeyName;
-    74 Keys    EnableKeyVersion       KeyName;
-    75 Keys    DisableKeyVersion      KeyName;
-    76 Keys    DestroyKeyVersion      KeyName;
-    77 Keys    RestoreKeyVersion      KeyName;
-    78 Keys    ImportKey              KeyName;
-    79 Keys    ExportKeyVersion       KeyName;
-    80 Keys    GetTenant              Segment;
-    81 Keys    UpdateTenant           Segment;
-    82 Objects CreateObject           Segment;
-    83 Objects RegisterObject         Segment;
-    84 Objects UpdateObject           ObjectPath;
-    85 Objects ActivateObject         ObjectPath;
-    86 Objects RevokeObject           ObjectPath;
-    87 Objects DestroyObject          ObjectPath;
-    88 Objects GetObject              ObjectPath;
-    89 Objects ListObjects            Segment;
-    90 Objects ExportObject           ObjectPath;
-    91 Objects EncryptRaw             ObjectPath;
-    92 Objects DecryptRaw             ObjectPath;
-    93 Objects MacRaw                 ObjectPath;
-    94 SecurityKeys ListSecurityKeys     Cluster;
-    95 SecurityKeys AddSecurityKey       Cluster;
-    96 SecurityKeys RemoveSecurityKey    Cluster;
-    97 SecurityKeys ReplaceSecurityKeys  Cluster;
-    98 SecurityKeys SetSecurityKeyPolicy Cluster;
-    99 Keys    ListTenants            Cluster;
-    100 Crypto SignVersion            KeyName;
-    101 Keys   PrepareKeyVersion      KeyName;
-    102 Keys   GetPublicKeySet        KeyName;
-    103 Crypto GenerateFileKey        KeyName;
-    104 Objects RestoreObject         ObjectPath;
-    105 Objects ListRestorableObjects Segment;
-    106 Objects SetObjectQuota        Segment;
+    1   Keys         CreateKey              KeyName,    1 CreateKey;
+    2   Keys         GetKey                 KeyName,    1 GetKey;
+    3   Keys         ListKeys               Segment,    1 ListKeys;
+    4   Keys         UpdateKey              KeyName,    1 UpdateKey;
+    5   Keys         EnableKey              KeyName,    1 EnableKey;
+    6   Keys         DisableKey             KeyName,    1 DisableKey;
+    7   Keys         RotateKey              KeyName,    1 RotateKey;
+    8   Crypto       Encrypt                KeyName,    1 Encrypt;
+    9   Crypto       Decrypt                KeyName,    1 Decrypt;
+    10  Seal         GetSealStatus          Cluster,    1 GetSealStatus;
+    11  Seal         Initialize             Cluster,    1 Initialize;
+    12  Seal         AbandonInitialize      Cluster,    1 AbandonInitialize;
+    13  Seal         BeginUnseal            Cluster,    1 BeginUnseal;
+    14  Seal         GetCeremony            Cluster,    1 GetCeremony;
+    15  Seal         OfferShare             Cluster,    1 OfferShare;
+    16  Seal         SealNode               Cluster,    1 SealNode;
+    17  Seal         SealAll                Cluster,    1 SealAll;
+    18  Cluster      GetClusterStatus       Cluster,    1 GetClusterStatus;
+    19  Cluster      TransferLeader         Cluster,    1 TransferLeader;
+    20  Roles        SetRole                Cluster,    1 SetRole;
+    21  Roles        GetRole                Cluster,    1 GetRole;
+    22  Roles        ListRoles              Cluster,    1 ListRoles;
+    23  Roles        DeleteRole             Cluster,    1 DeleteRole;
+    24  Roles        DenyCertificate        Cluster,    1 DenyCertificate;
+    25  Roles        AllowCertificate       Cluster,    1 AllowCertificate;
+    26  Roles        ListDeniedCertificates Cluster,    1 ListDeniedCertificates;
+    27  Audit        TailAudit              Cluster,    1 TailAudit;
+    28  Audit        GetAuditHead           Cluster,    1 GetAuditHead;
+    29  Crypto       ReEncrypt              KeyName,    1 ReEncrypt;
+    30  Crypto       BatchEncrypt           Cluster,    1 BatchEncrypt;
+    31  Crypto       BatchDecrypt           Cluster,    1 BatchDecrypt;
+    32  Crypto       BatchReEncrypt         Cluster,    1 BatchReEncrypt;
+    33  Crypto       Pipeline               Cluster,    1 Pipeline;
+    40  Cluster      CreateJoinTicket       Cluster,    1 CreateJoinTicket;
+    41  Cluster      SetMemberRole          Cluster,    1 SetMemberRole;
+    42  Cluster      RetireMember           Cluster,    1 RetireMember;
+    43  Crypto       EncryptStream          KeyName,    1 EncryptStream;
+    44  Crypto       DecryptStream          KeyName,    1 DecryptStream;
+    45  Cluster      SaveSnapshot           Cluster,    1 SaveSnapshot;
+    46  Seal         BeginRecovery          Cluster,    1 BeginRecovery;
+    47  Seal         ConsentToRecovery      Cluster,    1 ConsentToRecovery;
+    48  Cluster      RestoreSnapshot        Cluster,    1 RestoreSnapshot;
+    49  Seal         GetRecovery            Cluster,    1 GetRecovery;
+    50  Seal         RotateRoot             Cluster,    1 RotateRoot;
+    51  Seal         BeginResharing         Cluster,    1 BeginResharing;
+    52  Seal         GetResharing           Cluster,    1 GetResharing;
+    53  Seal         ConsentToResharing     Cluster,    1 ConsentToResharing;
+    54  Seal         AddSlot                Cluster,    1 AddSlot;
+    55  Seal         ListSlots              Cluster,    1 ListSlots;
+    56  Seal         RemoveSlot             Cluster,    1 RemoveSlot;
+    57  Seal         ListShares             Cluster,    1 ListShares;
+    58  Seal         ProveShare             Cluster,    1 ProveShare;
+    59  Approvals    ListApprovals          Cluster,    1 ListApprovals;
+    60  Approvals    ApproveRequest         Cluster,    1 ApproveRequest;
+    61  Approvals    SetApprovalPolicy      Cluster,    1 SetApprovalPolicy;
+    62  Approvals    WithdrawRequest        Cluster,    1 WithdrawRequest;
+    63  Seal         ListTranscripts        Cluster,    1 ListTranscripts;
+    64  Seal         RequireSlots           Cluster,    1 RequireSlots;
+    65  Seal         RotateBarrier          Cluster,    1 RotateBarrier;
+    66  Crypto       GenerateDataKey        KeyName,    2 Encrypt;
+    67  Crypto       GenerateRandomBytes    Cluster,    2 Encrypt;
+    68  Crypto       GenerateMessageKey     KeyName,    2 EncryptStream;
+    69  Crypto       OpenMessageKey         KeyName,    2 DecryptStream;
+    70  Crypto       Sign                   KeyName,    4 Encrypt;
+    71  Crypto       Verify                 KeyName,    4 Decrypt;
+    72  Crypto       Decapsulate            KeyName,    4 Decrypt;
+    73  Keys         GetPublicKey           KeyName,    4 GetKey;
+    74  Keys         EnableKeyVersion       KeyName,    4 UpdateKey;
+    75  Keys         DisableKeyVersion      KeyName,    4 UpdateKey;
+    76  Keys         DestroyKeyVersion      KeyName,    4 UpdateKey;
+    77  Keys         RestoreKeyVersion      KeyName,    4 UpdateKey;
+    78  Keys         ImportKey              KeyName,    4 UpdateKey;
+    79  Keys         ExportKeyVersion       KeyName,    4 UpdateKey;
+    80  Keys         GetTenant              Segment,    4 GetKey;
+    81  Keys         UpdateTenant           Segment,    4 UpdateKey;
+    82  Objects      CreateObject           Segment,    5 UpdateKey;
+    83  Objects      RegisterObject         Segment,    5 UpdateKey;
+    84  Objects      UpdateObject           ObjectPath, 5 UpdateKey;
+    85  Objects      ActivateObject         ObjectPath, 5 UpdateKey;
+    86  Objects      RevokeObject           ObjectPath, 5 UpdateKey;
+    87  Objects      DestroyObject          ObjectPath, 5 UpdateKey;
+    88  Objects      GetObject              ObjectPath, 5 UpdateKey;
+    89  Objects      ListObjects            Segment,    5 UpdateKey;
+    90  Objects      ExportObject           ObjectPath, 5 UpdateKey;
+    91  Objects      EncryptRaw             ObjectPath, 5 UpdateKey;
+    92  Objects      DecryptRaw             ObjectPath, 5 UpdateKey;
+    93  Objects      MacRaw                 ObjectPath, 5 UpdateKey;
+    94  SecurityKeys ListSecurityKeys       Cluster,    6 ListRoles;
+    95  SecurityKeys AddSecurityKey         Cluster,    6 UpdateKey;
+    96  SecurityKeys RemoveSecurityKey      Cluster,    6 UpdateKey;
+    97  SecurityKeys ReplaceSecurityKeys    Cluster,    6 UpdateKey;
+    98  SecurityKeys SetSecurityKeyPolicy   Cluster,    6 UpdateKey;
+    99  Keys         ListTenants            Cluster,    6 ListKeys;
+    100 Crypto       SignVersion            KeyName,    7 Encrypt;
+    101 Keys         PrepareKeyVersion      KeyName,    7 UpdateKey;
+    102 Keys         GetPublicKeySet        KeyName,    7 GetKey;
+    103 Crypto       GenerateFileKey        KeyName,    7 GenerateMessageKey;
+    104 Objects      RestoreObject          ObjectPath, 7 UpdateKey;
+    105 Objects      ListRestorableObjects  Segment,    7 ListKeys;
+    106 Objects      SetObjectQuota         Segment,    7 UpdateKey;
 }
 
+/// The highest number that 0.1.0 reads.
+const LAST_OF_FIRST_LEVEL: u16 = 65;
+
+const _: () = {
+    let mut index = 0;
+    while index < Operation::ALL.len() {
+        let operation = Operation::ALL[index];
+        assert!(
+            operation as u16 <= LAST_OF_FIRST_LEVEL
+                || operation.older_audit_name().feature_level().0 < operation.feature_level().0,
+            "a new operation needs a feature level above 1, and an audit name of a lower level"
+        );
+        index += 1;
+    }
+};
+
 impl Operation {
-    /// The feature level from which on every member reads this operation's number in a record.
-    pub fn feature_level(self) -> FeatureLevel {
-        match self as u16 {
-            ..66 => FeatureLevel::FIRST,
-            66..70 => FeatureLevel(2),
-            70..82 => FeatureLevel::KEY_LIFECYCLE,
-            82..94 => FeatureLevel::OBJECTS,
-            94..100 => FeatureLevel::SECURITY_KEYS,
-            100.. => FeatureLevel::NEXT_VERSIONS,
+    /// The operation that an audit record names while the cluster is at `level`. An older release does not start on an audit log
+    /// with numbers that it does not know, and going back to it must be possible until the level has risen.
+    pub fn audit_name_at(self, level: FeatureLevel) -> Operation {
+        match self.feature_level() > level.max(FeatureLevel::FIRST) {
+            true => self.older_audit_name().audit_name_at(level),
+            false => self,
         }
     }
 
@@ -225,5 +248,17 @@ impl Canonical for Operation {
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let code = r.u16()?;
         Operation::ALL.iter().copied().find(|op| *op as u16 == code).ok_or(Malformed::Unknown)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn audit_name_is_the_newest_one_that_the_level_reads() {
+        let names = [1, 2, 6, 7].map(|level| Operation::GenerateFileKey.audit_name_at(FeatureLevel(level)).word());
+        assert_eq!(names, ["EncryptStream", "GenerateMessageKey", "GenerateMessageKey", "GenerateFileKey"]);
+        assert!(Operation::ALL.iter().all(|op| op.audit_name_at(FeatureLevel::SUPPORTED) == *op));
     }
 }

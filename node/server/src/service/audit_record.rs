@@ -35,26 +35,12 @@ impl Entry<'_> {
 }
 
 impl Service {
-    /// The operation as a record names it. An older release does not start on a log with newer numbers, and must be able to until the
-    /// feature level has risen.
-    fn recorded(&self, operation: Operation) -> Operation {
-        let older = match operation {
-            Operation::GenerateDataKey | Operation::GenerateRandomBytes => Operation::Encrypt,
-            Operation::GenerateMessageKey => Operation::EncryptStream,
-            Operation::GenerateFileKey if self.ledger.view().feature_level() >= FeatureLevel(2) => {
-                Operation::GenerateMessageKey
-            }
-            Operation::GenerateFileKey => Operation::EncryptStream,
-            Operation::OpenMessageKey => Operation::DecryptStream,
-            Operation::Sign | Operation::SignVersion => Operation::Encrypt,
-            Operation::Verify | Operation::Decapsulate => Operation::Decrypt,
-            Operation::GetPublicKey | Operation::GetPublicKeySet | Operation::GetTenant => Operation::GetKey,
-            Operation::ListTenants | Operation::ListRestorableObjects => Operation::ListKeys,
-            Operation::ListSecurityKeys => Operation::ListRoles,
-            other if other.feature_level() > FeatureLevel::FIRST => Operation::UpdateKey,
-            operation => return operation,
-        };
-        if self.ledger.view().feature_level() < operation.feature_level() { older } else { operation }
+    fn audit_name(&self, operation: Operation) -> Operation {
+        // Most calls are of the first level, and need no view of the ledger.
+        match operation.feature_level() {
+            FeatureLevel::FIRST => operation,
+            _ => operation.audit_name_at(self.ledger.view().feature_level()),
+        }
     }
 
     /// An audit record, not written yet. While the node is sealed there is no key for the HMAC, so the record names no key.
@@ -72,7 +58,7 @@ impl Service {
             node: self.config.node,
             caller: entry.caller.map(|c| c.identity().clone()),
             key_hash: entry.caller.map(|c| *c.key_hash()),
-            operation: Some(self.recorded(entry.operation)),
+            operation: Some(self.audit_name(entry.operation)),
             resource: entry.keys.resource.as_ref().and_then(tag).or_else(|| entry.subject.and_then(tag_text)),
             destination: entry.keys.destination.as_ref().and_then(tag).or_else(|| entry.detail.and_then(tag_text)),
             outcome: entry.outcome,
