@@ -93,13 +93,12 @@ impl Client {
         let status = self.status_of_open_node().await?;
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let time_ms = u64::try_from(since.as_millis()).unwrap_or_default();
-        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let statement = format!(
             "claviger/v1/confirmation\nlineage {}\ngeneration {}\ncaller {}\ncall {rpc}\nrequest {}\ntime {time_ms}\n",
-            hex(&status.lineage),
+            hex::encode(&status.lineage),
             status.generation,
             self.identity(),
-            hex(digest(&SHA256, &request).as_ref()),
+            hex::encode(digest(&SHA256, &request).as_ref()),
         );
         let signed = tokio::task::spawn_blocking(move || signer(&Unconfirmed { rpc, request, statement })).await;
         let refused = |message| Error::Refused { code: Code::FailedPrecondition, reason: UNCONFIRMED.into(), message };

@@ -286,7 +286,7 @@ impl Scene {
 
 fn key_name(seed: u64, number: u64) -> KeyName {
     let canary = seed_of(seed, &format!("canary {number}"));
-    let hex: String = canary[..8].iter().map(|b| format!("{b:02x}")).collect();
+    let hex = hex::encode(&canary[..8]);
     format!("tenants/acme/keys/canary-{hex}-{number}").parse().expect("a good name")
 }
 

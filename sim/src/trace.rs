@@ -94,7 +94,7 @@ impl Trace {
     /// The hash over all lines so far, and how many there were.
     pub fn digest(&self) -> (String, u64) {
         let lines = self.lines.lock();
-        (lines.digest[..8].iter().map(|b| format!("{b:02x}")).collect(), lines.count)
+        (hex::encode(&lines.digest[..8]), lines.count)
     }
 
     /// A number of that range.

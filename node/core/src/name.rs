@@ -177,7 +177,7 @@ macro_rules! bytes_name {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.iter().try_for_each(|b| write!(f, "{b:02x}"))
+                f.write_str(&hex::encode(self.0))
             }
         }
 
@@ -190,7 +190,7 @@ macro_rules! bytes_name {
         impl FromStr for $name {
             type Err = BadName;
             fn from_str(s: &str) -> Result<Self, BadName> {
-                unhex(s).map($name).ok_or(BadName("lowercase hexadecimal of the right length"))
+                from_lowercase_hex(s).map($name).ok_or(BadName("lowercase hexadecimal of the right length"))
             }
         }
 
@@ -237,21 +237,11 @@ impl Canonical for NodeId {
     }
 }
 
-/// Lowercase hexadecimal of exactly `N` bytes.
-fn unhex<const N: usize>(s: &str) -> Option<[u8; N]> {
-    let digit = |b: u8| match b {
-        b'0'..=b'9' => Some(b - b'0'),
-        b'a'..=b'f' => Some(b - b'a' + 10),
-        _ => None,
-    };
-    let mut out = [0; N];
-    if s.len() != 2 * N {
-        return None;
-    }
-    for (byte, pair) in out.iter_mut().zip(s.as_bytes().chunks_exact(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-    }
-    Some(out)
+/// Exactly `N` bytes. Upper case is refused, so that each name has one spelling.
+fn from_lowercase_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
+    let mut bytes = [0; N];
+    hex::decode_to_slice(text, &mut bytes).ok()?;
+    (!text.contains(char::is_uppercase)).then_some(bytes)
 }
 
 #[cfg(test)]

@@ -163,8 +163,7 @@ impl RecordKey {
 
 impl fmt::Debug for RecordKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}/", self.table)?;
-        self.tag[..4].iter().chain(&self.tag[28..]).try_for_each(|b| write!(f, "{b:02x}"))
+        write!(f, "{:?}/{}{}", self.table, hex::encode(&self.tag[..4]), hex::encode(&self.tag[28..]))
     }
 }
 

@@ -138,10 +138,9 @@ fn secret(bytes: [u8; 32]) -> Secret32 {
 /// # Panics
 /// If the text is not the hexadecimal form of `N` bytes.
 fn hex<const N: usize>(text: &str) -> [u8; N] {
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    assert!(rest.is_empty() && pairs.len() == N, "two digits for each byte");
-    let digit = |byte: u8| char::from(byte).to_digit(16).expect("a constant has digits") as u8;
-    std::array::from_fn(|at| digit(pairs[at][0]) << 4 | digit(pairs[at][1]))
+    let mut bytes = [0; N];
+    hex::decode_to_slice(text, &mut bytes).expect("a constant of the right length");
+    bytes
 }
 
 #[cfg(test)]

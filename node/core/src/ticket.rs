@@ -8,7 +8,6 @@ use crate::member_list::PRESENT_MAX;
 use crate::name::{Digest, Identity, KeyHash, Lineage, NodeId, Segment, VerifyingKey};
 use crate::secret::Secret32;
 use crate::time::UnixMs;
-use std::fmt::Write as _;
 
 /// Longest lifetime of a ticket, in milliseconds: a week.
 pub const TICKET_MS_MAX: u64 = 7 * 24 * 3_600_000;
@@ -72,11 +71,7 @@ impl Ticket {
     pub fn to_text(&self) -> String {
         let bytes = self.bytes();
         let sum = sha256(&[&bytes]);
-        let mut text = PREFIX.to_owned();
-        for byte in bytes.iter().chain(&sum.0[..SUM_BYTES]) {
-            write!(text, "{byte:02x}").expect("a string takes what is written");
-        }
-        text
+        [PREFIX, &hex::encode(&bytes), &hex::encode(&sum.0[..SUM_BYTES])].concat()
     }
 
     /// Reads what [`Ticket::to_text`] wrote. Ignores white space around it.
@@ -88,7 +83,11 @@ impl Ticket {
         if text.len() > TICKET_BYTES_MAX {
             return Err(Malformed::Oversize);
         }
-        let all = unhex(text.strip_prefix(PREFIX).ok_or(Malformed::Unknown)?)?;
+        let digits = text.strip_prefix(PREFIX).filter(|digits| !digits.contains(char::is_uppercase));
+        let all = hex::decode(digits.ok_or(Malformed::Unknown)?).map_err(|error| match error {
+            hex::FromHexError::OddLength => Malformed::Short,
+            _ => Malformed::Unknown,
+        })?;
         let (bytes, sum) = all.split_at(all.len().checked_sub(SUM_BYTES).ok_or(Malformed::Short)?);
         if sha256(&[bytes]).0[..SUM_BYTES] != *sum {
             return Err(Malformed::Unknown);
@@ -155,19 +154,6 @@ impl Canonical for TicketRecord {
         let (node, expires, by) = (NodeId::read(r)?, UnixMs(r.u64()?), Identity::read(r)?);
         Ok(TicketRecord { node, expires, by, key_hash: KeyHash(r.array()?) })
     }
-}
-
-fn unhex(text: &str) -> Result<Vec<u8>, Malformed> {
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Ok(byte - b'0'),
-        b'a'..=b'f' => Ok(byte - b'a' + 10),
-        _ => Err(Malformed::Unknown),
-    };
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err(Malformed::Short);
-    }
-    pairs.iter().map(|[high, low]| Ok(digit(*high)? << 4 | digit(*low)?)).collect()
 }
 
 #[cfg(test)]

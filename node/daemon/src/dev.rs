@@ -174,10 +174,9 @@ fn furnish(folder: &Path) -> Result<(), Oops> {
 fn slot_key() -> Zeroizing<String> {
     let mut bytes = Zeroizing::new([0; 32]);
     MachineEntropy.fill(&mut *bytes);
-    let mut text = Zeroizing::new(String::with_capacity(64));
-    // Writing to a string does not fail.
-    bytes.iter().for_each(|b| _ = write!(text, "{b:02x}"));
-    text
+    let mut digits = vec![0; 64];
+    hex::encode_to_slice(bytes.as_slice(), &mut digits).expect("two digits for each byte");
+    Zeroizing::new(String::from_utf8(digits).expect("digits are ASCII"))
 }
 
 fn private(path: &Path, text: &str) -> io::Result<()> {

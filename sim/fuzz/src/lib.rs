@@ -20,7 +20,8 @@ const EDGES: [u64; 12] = [0, 1, 2, 0x7f, 0x80, 0xff, 0xffff, 0x0001_0000, 0x7fff
 /// and each of these with the next one behind it, as a signature stands behind what it signs.
 pub fn vectors() -> Vec<Vec<u8>> {
     let texts = || include_str!("../../../docs/vectors/v1.json").split('"').skip(1).step_by(2);
-    let bytes: Vec<Vec<u8>> = texts().filter_map(hex).collect();
+    let bytes: Vec<Vec<u8>> =
+        texts().filter(|text| !text.is_empty()).filter_map(|text| hex::decode(text).ok()).collect();
     let pairs = bytes.windows(2).map(|two| two.concat());
     let mut seeds: Vec<Vec<u8>> = texts().map(|text| text.as_bytes().to_vec()).chain(pairs).collect();
     seeds.extend(bytes);
@@ -28,12 +29,6 @@ pub fn vectors() -> Vec<Vec<u8>> {
     seeds.dedup();
     seeds.retain(|seed| seed.len() <= INPUT_BYTES_MAX);
     seeds
-}
-
-fn hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |d: u8| char::from(d).to_digit(16).and_then(|d| u8::try_from(d).ok());
-    let pair = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(*pair.get(1)?)?);
-    if text.is_empty() { None } else { text.as_bytes().chunks(2).map(pair).collect() }
 }
 
 /// Tries each target with every seed, and with `mutants` inputs made of them: the same ones at each run.
@@ -46,13 +41,9 @@ pub fn exercise(targets: &[Target], seeds: &[Vec<u8>], mutants: usize) {
         let made = (0..mutants).map(|_| mutant(seeds, &mut dice));
         for input in seeds.iter().cloned().chain(made) {
             let held = catch_unwind(AssertUnwindSafe(|| target(&input)));
-            assert!(held.is_ok(), "target {name} does not hold for the input {}", print(&input));
+            assert!(held.is_ok(), "target {name} does not hold for the input {}", hex::encode(&input));
         }
     }
-}
-
-fn print(input: &[u8]) -> String {
-    input.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// SplitMix64: small, and the same on every machine.
@@ -130,11 +121,6 @@ mod tests {
         assert!(seeds.iter().any(|seed| seed.starts_with(b"CLAV\x01\x01")), "a ciphertext");
         assert!(seeds.iter().any(|seed| seed == b"eu-west"), "a name");
         assert!(seeds.len() > 100, "{}", seeds.len());
-    }
-
-    #[test]
-    fn hexadecimal_is_read_whole_or_not_at_all() {
-        assert_eq!([hex("00fF"), hex("abc"), hex("0g"), hex("")], [Some(vec![0, 255]), None, None, None]);
     }
 
     #[test]

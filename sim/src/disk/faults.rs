@@ -329,8 +329,7 @@ struct Shown<'a>(&'a Key);
 
 impl fmt::Display for Shown<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}/", self.0.0)?;
-        self.0.1.iter().try_for_each(|b| write!(f, "{b:02x}"))
+        write!(f, "{:?}/{}", self.0.0, hex::encode(&self.0.1))
     }
 }
 

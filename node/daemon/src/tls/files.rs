@@ -77,17 +77,10 @@ pub(super) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, FileMis
 /// Names the file, never its contents.
 pub fn static_slot(file: &Path) -> Result<Secret32, FileMistake> {
     let text = contents(file, true)?;
-    let digits = text.trim_ascii_end();
     let mut key = Zeroizing::new([0; 32]);
-    let good = digits.len() == 64
-        && key.iter_mut().zip(digits.chunks_exact(2)).all(|(byte, pair)| match (hex(pair[0]), hex(pair[1])) {
-            (Some(high), Some(low)) => {
-                *byte = high << 4 | low;
-                true
-            }
-            (_, _) => false,
-        });
-    if good { Ok(Secret32::take(key)) } else { Err(mistake(file, "wanted a slot key of 64 hexadecimal digits")) }
+    hex::decode_to_slice(text.trim_ascii_end(), key.as_mut())
+        .map_err(|_| mistake(file, "wanted a slot key of 64 hexadecimal digits"))?;
+    Ok(Secret32::take(key))
 }
 
 /// The PIN of an HSM's user, in a file that other users must not be able to read. White space at its end is ignored.
@@ -112,10 +105,6 @@ pub fn ticket(file: &Path, node: NodeId) -> Result<Ticket, FileMistake> {
     } else {
         Err(mistake(file, format!("is a join ticket for node {}, but this is node {node}", ticket.node)))
     }
-}
-
-fn hex(digit: u8) -> Option<u8> {
-    char::from(digit).to_digit(16).and_then(|d| u8::try_from(d).ok())
 }
 
 /// The seed of an Ed25519 key in PKCS #8 (RFC 8410 §7), of version 1 or 2.

@@ -111,7 +111,7 @@ fn refuses_denied_certificates() {
         let open_line = cluster.line(1, &denied).await.unwrap();
 
         let shown = tool.must(&["--output", "json", "cert", "show", path(&denied.cert)]).unwrap().json().unwrap();
-        let key_hash: Vec<u8> = unhex(shown[0]["key_hash"].as_str().unwrap());
+        let key_hash = hex::decode(shown[0]["key_hash"].as_str().unwrap()).unwrap();
         let admin = cluster.line(3, &cluster.administrator).await.unwrap();
         let ask = DenyCertificateRequest { key_hash: key_hash.clone().into(), ..Default::default() };
         admin.roles().deny_certificate(ask).await.unwrap();
@@ -125,10 +125,6 @@ fn refuses_denied_certificates() {
         assert_eq!(came(cluster, Some(&denied)).await, Came::In, "allowed again");
         tool.must(&["role", "delete", &uri("service", "lost")]).unwrap();
     });
-}
-
-fn unhex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|i| u8::from_str_radix(&text[i..i + 2], 16).unwrap()).collect()
 }
 
 #[test]

@@ -15,7 +15,7 @@ pub async fn init(scene: &mut Scene) -> Result<()> {
     let shares = std::fs::read_dir(scene.cluster.folder.join("shares"))?.count();
     scene.tale.same(&shares, &CUSTODIANS.len(), "five share files, each encrypted to its custodian")?;
     let status = scene.cluster.settled("founded", |nodes| nodes.iter().all(|n| n.state() == SealState::Sealed)).await?;
-    let lineage: String = status.lineage.iter().take(8).map(|b| format!("{b:02x}")).collect();
+    let lineage = hex::encode(&status.lineage[..8]);
     scene.tale.check(status.lineage.len() == 32, format_args!("lineage {lineage}..; all three nodes are sealed"))
 }
 

@@ -335,7 +335,7 @@ fn end(text: &str) -> String {
 
 /// The lineage as people read it.
 pub async fn lineage(cluster: &Cluster) -> String {
-    cluster.status().await.unwrap().lineage.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(cluster.status().await.unwrap().lineage)
 }
 
 pub fn is(nodes: &[NodeStatus], id: u64, state: SealState) -> bool {
