@@ -4,7 +4,7 @@
 use crate::dice::seed_of;
 use age::x25519;
 use bech32::{ToBase32, Variant};
-use claviger_core::crypto::{SigningKey, sign};
+use claviger_core::crypto::{SigningKey, key_encoding, sign};
 use claviger_core::custody::consent::Consent;
 use claviger_core::custody::share::Share;
 use claviger_core::drbg::Fresh;
@@ -14,9 +14,6 @@ use claviger_core::secret::Secret;
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, SanType};
 use std::sync::Arc;
 
-/// What stands before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410 §7).
-const PKCS8_ED25519: [u8; 16] =
-    [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 /// The trust domain.
 const DOMAIN: &str = "sim";
 
@@ -86,7 +83,7 @@ pub fn custodian(seed: u64, number: u8) -> CustodianPapers {
 }
 
 fn certificate(key: &[u8; 32], uri: &str) -> Arc<[u8]> {
-    let der = [&PKCS8_ED25519[..], key].concat();
+    let der = key_encoding::ed25519_pkcs8(key).expose_owned();
     let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der.as_slice().into(), &PKCS_ED25519).expect("an Ed25519 key");
     let mut params = CertificateParams::new(Vec::new()).expect("no names, so none that is bad");
     params.subject_alt_names = vec![SanType::URI(uri.try_into().expect("an ASCII URI"))];

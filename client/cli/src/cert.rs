@@ -14,6 +14,7 @@ use crate::output::{self, Report};
 use crate::random;
 use crate::x509::{self, Facts, PEM_BYTES_MAX};
 use clap::{Args, Subcommand, ValueEnum};
+use claviger_core::crypto::key_encoding;
 use claviger_core::name::{Identity, IdentityKind, Segment};
 use claviger_host::expiry;
 use rcgen::{
@@ -402,19 +403,12 @@ fn write_key(path: &Path, key: &KeyPair) -> Result<(), Failure> {
         return files::replace(path, Zeroizing::new(key.serialize_pem()).as_bytes(), Readers::Owner);
     }
     let der = Zeroizing::new(key.serialize_der());
-    let seed = der.strip_prefix(VERSION_2).and_then(|rest| rest.get(..SEED_BYTES));
-    let seed = seed.ok_or_else(|| Failure::new("the key that was made cannot be written"))?;
-    let whole = Zeroizing::new([VERSION_1, seed].concat());
-    let text = Zeroizing::new(pem::encode(&pem::Pem::new("PRIVATE KEY", whole.to_vec())));
+    let seed =
+        key_encoding::ed25519_seed(&der).ok_or_else(|| Failure::new("the key that was made cannot be written"))?;
+    let version_1 = key_encoding::ed25519_pkcs8(seed.expose());
+    let text = Zeroizing::new(pem::encode(&pem::Pem::new("PRIVATE KEY", version_1.expose())));
     files::replace(path, text.as_bytes(), Readers::Owner)
 }
-
-/// The bytes before the seed of an Ed25519 key in PKCS #8 (RFC 8410 §7). Version 2 has the public key after the seed.
-const VERSION_1: &[u8] =
-    &[0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
-const VERSION_2: &[u8] =
-    &[0x30, 0x51, 0x02, 0x01, 0x01, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
-const SEED_BYTES: usize = 32;
 
 fn unmade(cause: rcgen::Error) -> Failure {
     Failure::new(format!("the certificate cannot be made: {cause}"))

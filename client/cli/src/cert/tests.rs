@@ -57,8 +57,8 @@ fn keys_are_in_the_version_of_pkcs8_that_everybody_reads() {
     line(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
     for file in ["app.key", "ca/ca.key"] {
         let der = pem::parse(fs::read(folder.path().join(file)).unwrap()).unwrap();
-        assert_eq!((der.tag(), der.contents().len()), ("PRIVATE KEY", VERSION_1.len() + SEED_BYTES), "{file}");
-        assert!(der.contents().starts_with(VERSION_1));
+        assert_eq!((der.tag(), der.contents().len()), ("PRIVATE KEY", 48), "{file}");
+        assert!(hex::encode(der.contents()).starts_with("302e020100300506032b657004220420"), "RFC 8410 §7");
         key_of(&folder.path().join(file)).unwrap();
     }
 }

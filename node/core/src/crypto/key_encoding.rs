@@ -1,7 +1,7 @@
 //! Converts between the stored secret of a key and what other software reads: raw bytes for AES and HMAC, PKCS #8 for all others.
 
 use crate::algorithm::{Algorithm, Family, MlDsaSet};
-use crate::secret::SecretBytes;
+use crate::secret::{Secret32, SecretBytes};
 use aws_lc_rs::encoding::{AsBigEndian, AsDer, EcPrivateKeyBin, Pkcs8V1Der};
 use aws_lc_rs::signature::KeyPair;
 use aws_lc_rs::{agreement, rsa};
@@ -70,6 +70,16 @@ pub fn encode(algorithm: Algorithm, secret: &SecretBytes) -> Option<SecretBytes>
                 .map(SecretBytes::take)
         }
     }
+}
+
+/// The seed of an Ed25519 key in PKCS #8 (RFC 8410 §7), of version 1 or 2.
+pub fn ed25519_seed(der: &[u8]) -> Option<Secret32> {
+    Secret32::copy_from(SeedForm::of(Algorithm::EcSignEd25519)?.seed(der)?)
+}
+
+/// An Ed25519 key in version 1 of PKCS #8.
+pub fn ed25519_pkcs8(seed: &[u8; 32]) -> SecretBytes {
+    encode(Algorithm::EcSignEd25519, &copy(seed)).expect("any 32 bytes are a seed")
 }
 
 /// Also takes PKCS #1, which older versions of `openssl genrsa` write.

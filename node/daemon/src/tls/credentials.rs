@@ -2,7 +2,7 @@
 
 use super::{
     facts::Facts,
-    files::{FileMistake, authorities, chain, ed25519_seed, first_expiry, mistake, private_key},
+    files::{FileMistake, authorities, chain, first_expiry, mistake, private_key},
     refusals::TellsRefusals,
     verifier::{PeerVerifier, node_identity, peer_certificate},
 };
@@ -10,6 +10,7 @@ use crate::{
     config::{Config, TlsFiles},
     line, listen,
 };
+use claviger_core::crypto::key_encoding;
 use claviger_core::{
     name::{NodeId, Segment},
     secret::Secret32,
@@ -123,7 +124,7 @@ impl Credentials {
 /// # Errors
 /// The file is not an Ed25519 key in PKCS #8.
 pub fn identity_seed(files: &TlsFiles) -> Result<Secret32, FileMistake> {
-    let seed = ed25519_seed(&private_key(&files.key)?);
+    let seed = key_encoding::ed25519_seed(private_key(&files.key)?.secret_der());
     seed.ok_or_else(|| mistake(&files.key, "a node's key must be Ed25519, in PKCS #8"))
 }
 

@@ -107,17 +107,6 @@ pub fn ticket(file: &Path, node: NodeId) -> Result<Ticket, FileMistake> {
     }
 }
 
-/// The seed of an Ed25519 key in PKCS #8 (RFC 8410 §7), of version 1 or 2.
-pub(super) fn ed25519_seed(key: &PrivateKeyDer<'_>) -> Option<Secret32> {
-    // version 0 or 1, AlgorithmIdentifier of 1.3.101.112, OCTET STRING of an OCTET STRING of 32 bytes.
-    const REST: &[u8] = &[0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
-    let der = key.secret_der();
-    let [0x30, length, 0x02, 0x01, 0 | 1, inner @ ..] = der else { return None };
-    let whole = usize::from(*length) + 2 == der.len() && *length < 0x80;
-    let seed = inner.strip_prefix(REST).and_then(|rest| rest.get(..32))?;
-    if whole { Secret32::copy_from(seed) } else { None }
-}
-
 fn contents(file: &Path, private: bool) -> Result<Zeroizing<Vec<u8>>, FileMistake> {
     let refused = |e: std::io::Error| match e.kind() {
         std::io::ErrorKind::NotFound => mistake(file, "the file does not exist"),
