@@ -2,9 +2,11 @@
 
 use crate::config::Endpoint;
 use crate::error::Error;
+use claviger_host::x509::CertificateFields;
+use prost_types::Timestamp;
 use rustls::AlertDescription;
 use std::path::PathBuf;
-use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
+use std::time::{Duration, SystemTime};
 
 /// A certificate, and the file that it was read from.
 pub(crate) struct OwnCertificate {
@@ -15,23 +17,23 @@ pub(crate) struct OwnCertificate {
 
 struct Facts {
     issuer: String,
-    from: ASN1Time,
-    until: ASN1Time,
+    from: SystemTime,
+    until: SystemTime,
 }
 
 impl OwnCertificate {
     pub(crate) fn new(file: PathBuf, der: &[u8]) -> Self {
-        let facts = X509Certificate::from_der(der).ok().map(|(_, read)| Facts {
-            issuer: read.issuer().to_string(),
-            from: read.validity.not_before,
-            until: read.validity.not_after,
+        let facts = CertificateFields::from_der(der).map(|fields| Facts {
+            issuer: fields.issuer(),
+            from: SystemTime::UNIX_EPOCH + Duration::from_millis(fields.not_before_ms()),
+            until: SystemTime::UNIX_EPOCH + Duration::from_millis(fields.not_after_ms()),
         });
         OwnCertificate { file, facts }
     }
 
     /// Whether it is valid now by this machine's clock.
     pub(crate) fn is_in_time(&self) -> bool {
-        let now = ASN1Time::now();
+        let now = SystemTime::now();
         self.facts.as_ref().is_none_or(|facts| facts.from <= now && now <= facts.until)
     }
 
@@ -57,7 +59,7 @@ impl OwnCertificate {
     /// The period in which it is valid, compared with the clock.
     pub(crate) fn dates(&self) -> String {
         let Some(Facts { from, until, .. }) = &self.facts else { return "it has expired, or is not valid yet".into() };
-        let now = ASN1Time::now();
+        let now = SystemTime::now();
         let what = match () {
             () if now > *until => "it has expired",
             () if now < *from => "it is not valid yet",
@@ -69,8 +71,6 @@ impl OwnCertificate {
 }
 
 /// Formats a time as RFC 3339 does.
-fn date(time: &ASN1Time) -> String {
-    let t = time.to_datetime();
-    let (year, month, day) = (t.year(), u8::from(t.month()), t.day());
-    format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z", t.hour(), t.minute(), t.second())
+fn date(time: &SystemTime) -> String {
+    Timestamp { nanos: 0, ..Timestamp::from(*time) }.to_string()
 }

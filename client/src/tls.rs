@@ -8,6 +8,7 @@ use crate::error::ConfigError;
 use crate::own_certificate::OwnCertificate;
 use claviger_host::pem_file;
 use claviger_host::private_file::is_too_open;
+use claviger_host::x509::CertificateFields;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature};
@@ -15,7 +16,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, OtherError, RootCertStore, SignatureScheme};
 use std::{fmt, fs, path::Path, sync::Arc};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// Longest PEM file that is read, in bytes.
 const PEM_BYTES_MAX: u64 = 1 << 20;
@@ -131,17 +131,15 @@ fn bytes_of(path: &Path) -> Result<Vec<u8>, ConfigError> {
 }
 
 fn is_authority(der: &CertificateDer<'_>) -> bool {
-    X509Certificate::from_der(der).is_ok_and(|(_, certificate)| certificate.is_ca())
+    CertificateFields::from_der(der).is_some_and(|fields| fields.is_authority())
 }
 
 /// The only URI among a certificate's alternative names (RFC 5280 §4.2.1.6).
 fn one_uri(der: &CertificateDer<'_>) -> Result<String, Refusal> {
-    let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| Refusal::NotOneUri)?;
-    let names = certificate.subject_alternative_name().map_err(|_| Refusal::NotOneUri)?;
-    let names = names.map(|n| &n.value.general_names[..]).unwrap_or_default();
-    let mut uris = names.iter().filter_map(|n| if let GeneralName::URI(uri) = n { Some(*uri) } else { None });
-    match (rest.is_empty(), uris.next(), uris.next()) {
-        (true, Some(uri), None) => Ok(uri.to_owned()),
+    let fields = CertificateFields::from_der(der).ok_or(Refusal::NotOneUri)?;
+    let mut uris = fields.uris();
+    match (uris.next(), uris.next()) {
+        (Some(uri), None) => Ok(uri.to_owned()),
         _ => Err(Refusal::NotOneUri),
     }
 }

@@ -1,4 +1,4 @@
-//! claviger-host: reads files, paths and environment variables, so that the node, the client library and every program accept
+//! claviger-host: reads files, certificates, paths and environment variables, so that the node, the client library and every program accept
 //! the same ones.
 //!
 //! Must not contain: anything about keys of the cluster, or the network.
@@ -9,3 +9,4 @@ pub mod pem_file;
 pub mod private_file;
 #[cfg(feature = "variables")]
 pub mod variables;
+pub mod x509;

@@ -1,12 +1,12 @@
-//! Reads the fields of certificates (RFC 5280) that commands need.
+//! Reads certificate files, for commands that show or compare their fields.
 
 use crate::failure::Failure;
 use crate::files;
 use claviger_core::crypto::sha256;
 use claviger_core::name::KeyHash;
 use claviger_core::time::UnixMs;
+use claviger_host::x509::CertificateFields;
 use std::path::Path;
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// Longest PEM file, in bytes.
 pub const PEM_BYTES_MAX: usize = 1 << 20;
@@ -42,35 +42,17 @@ pub fn read(path: &Path) -> Result<Vec<Facts>, Failure> {
 
 /// Reads a certificate in DER; None if it is invalid.
 pub fn facts(der: &[u8]) -> Option<Facts> {
-    let (rest, certificate) = X509Certificate::from_der(der).ok()?;
-    let names = certificate.subject_alternative_name().ok()?;
-    let names = names.map(|n| &n.value.general_names[..]).unwrap_or_default();
-    let uri = |n: &GeneralName<'_>| if let GeneralName::URI(uri) = n { Some((*uri).to_owned()) } else { None };
-    rest.is_empty().then(|| Facts {
-        uris: names.iter().filter_map(uri).collect(),
-        hosts: names.iter().filter_map(host).collect(),
-        authority: certificate.is_ca(),
-        subject: certificate.subject().to_string(),
-        issuer: certificate.issuer().to_string(),
-        key_hash: KeyHash(sha256(&[certificate.public_key().raw]).0),
-        public_key: certificate.public_key().subject_public_key.data.to_vec(),
-        not_before: instant(certificate.validity().not_before.timestamp()),
-        not_after: instant(certificate.validity().not_after.timestamp()),
-        serial: hex::encode(certificate.tbs_certificate.raw_serial()),
+    let fields = CertificateFields::from_der(der)?;
+    Some(Facts {
+        uris: fields.uris().map(str::to_owned).collect(),
+        hosts: fields.hosts().collect(),
+        authority: fields.is_authority(),
+        subject: fields.subject(),
+        issuer: fields.issuer(),
+        key_hash: KeyHash(sha256(&[fields.public_key_info()]).0),
+        public_key: fields.raw_public_key().to_vec(),
+        not_before: UnixMs(fields.not_before_ms()),
+        not_after: UnixMs(fields.not_after_ms()),
+        serial: hex::encode(fields.serial()),
     })
-}
-
-fn host(name: &GeneralName<'_>) -> Option<String> {
-    match name {
-        GeneralName::DNSName(dns) => Some((*dns).to_owned()),
-        GeneralName::IPAddress(bytes) => match bytes.len() {
-            4 => <[u8; 4]>::try_from(*bytes).ok().map(|b| std::net::Ipv4Addr::from(b).to_string()),
-            _ => <[u8; 16]>::try_from(*bytes).ok().map(|b| std::net::Ipv6Addr::from(b).to_string()),
-        },
-        _ => None,
-    }
-}
-
-fn instant(seconds: i64) -> UnixMs {
-    UnixMs(u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000))
 }

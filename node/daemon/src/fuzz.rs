@@ -1,10 +1,7 @@
 //! Fuzz targets for certificates and configurations. The test below runs them over seeds and mutants; `make fuzz`
 //! searches for further inputs.
 
-use crate::{
-    config::Config,
-    tls::{Facts, peer_certificate},
-};
+use crate::{config::Config, tls::peer_certificate};
 use claviger_core::{
     name::{NodeId, Segment},
     policy::Caller,
@@ -50,12 +47,9 @@ fn shown(uris: &[&str]) -> Vec<u8> {
     params.self_signed(&key).expect("it signs itself").der().to_vec()
 }
 
-/// All our parsers must read the same in one certificate.
+/// A caller or a peer is accepted only under the one URI of its certificate.
 fn certificate(der: &[u8]) {
-    let (leaf, facts) = (read_leaf(der), Facts::of(der));
-    if let (Some(leaf), Some(facts)) = (&leaf, &facts) {
-        assert!(facts.uris.starts_with(&leaf.uris) && facts.ed25519 == leaf.ed25519, "two readings of one certificate");
-    }
+    let leaf = read_leaf(der);
     let caller = leaf.as_ref().and_then(|leaf| Caller::authenticate(&leaf.uris, leaf.key_hash).ok());
     if let (Some(caller), Some(leaf)) = (caller, &leaf) {
         assert!(leaf.uris == [caller.identity().to_string()], "a caller that the certificate does not name");
@@ -63,7 +57,7 @@ fn certificate(der: &[u8]) {
     let domain: Segment = DOMAIN.parse().expect("a domain");
     if let Ok(peer) = peer_certificate(der, &domain) {
         let uri = format!("spiffe://{DOMAIN}/claviger/node/{}", peer.claims);
-        assert!(peer.claims != NodeId(0) && facts.is_some_and(|facts| facts.uris == [uri]), "a peer that is not named");
+        assert!(peer.claims != NodeId(0) && leaf.is_some_and(|leaf| leaf.uris == [uri]), "a peer that is not named");
     }
 }
 

@@ -7,7 +7,7 @@ use crate::{
     connection_limit::{ConnectionLimit, ConnectionPermit},
     evict_oldest::EvictOldest,
     in_flight::InFlight,
-    tls::{ExpiryWarnings, Facts, LiveTls, Port, ProvenChain},
+    tls::{ExpiryWarnings, LiveTls, Port, ProvenChain},
     traffic::{Held, Traffic},
     write_coalescer::WriteCoalescer,
 };
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use claviger_core::time::UnixMs;
 use claviger_env::clock::Clock;
 use claviger_server::service::Service;
+use claviger_server::{Leaf, read_leaf};
 use futures_util::future::Either;
 use http_body_util::Full;
 use hyper::{
@@ -254,7 +255,7 @@ async fn receive<I>(
     if warnings.check(&facts, listener_config.clock.now()) {
         listener_config.traffic.handshakes_expiring.inc();
     }
-    let place = match places.take(facts.key) {
+    let place = match places.take(claviger_core::name::Digest(facts.key_hash.0)) {
         Ok(place) => place,
         Err(full) => {
             handshake.done();
@@ -272,9 +273,9 @@ async fn receive<I>(
 }
 
 /// The leaf certificate that the handshake has proven, in DER, and its contents.
-fn proven(stream: &TlsStream<TcpStream>) -> Option<(Bytes, Facts)> {
+fn proven(stream: &TlsStream<TcpStream>) -> Option<(Bytes, Leaf)> {
     let leaf = Bytes::copy_from_slice(stream.get_ref().1.peer_certificates()?.first()?);
-    let facts = Facts::of(&leaf)?;
+    let facts = read_leaf(&leaf)?;
     Some((leaf, facts))
 }
 

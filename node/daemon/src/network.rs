@@ -4,7 +4,7 @@
 
 use crate::{
     line::{self, Incoming},
-    tls::{Facts, LiveTls, Port, ProvenChain, peer_certificate},
+    tls::{LiveTls, Port, ProvenChain, peer_certificate},
 };
 use bytes::{Bytes, BytesMut};
 use claviger_core::time::UnixMs;
@@ -14,6 +14,7 @@ use claviger_env::{
     network::{Answer, CallFailed, FRAME_BYTES_MAX, Frame, Network, PEER_CALL_MS_MAX, PeerCertificate, PortState},
 };
 use claviger_proto::peer::v1::{Ask, Reply, reply::Result as WireResult};
+use claviger_server::read_leaf;
 use futures_util::{
     StreamExt,
     future::{FutureExt, Shared},
@@ -166,7 +167,7 @@ impl Lines {
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let leaf = leaf.ok_or_else(|| io::Error::other("the peer showed no certificate"))?;
         let from = peer_certificate(leaf, &credentials.domain).map_err(io::Error::other)?;
-        let expires_at = Facts::of(leaf).map_or(UnixMs(0), |f| f.expires_at);
+        let expires_at = read_leaf(leaf).map_or(UnixMs(0), |f| f.expires_at);
         let chain = ProvenChain::new(stream.get_ref().1, self.tls.clone(), Port::Peers, generation);
         Ok(Wire::over(stream, from, chain, expires_at))
     }

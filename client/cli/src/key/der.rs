@@ -6,10 +6,10 @@ use claviger_core::algorithm::{Algorithm, Family, Hash, RsaScheme};
 use claviger_core::crypto::key_encoding;
 use claviger_core::crypto::private::PrivateKey;
 use claviger_core::secret::SecretBytes;
+use claviger_host::x509::CertificateFields;
 use pkcs8::der::asn1::{AnyRef, BitStringRef, UintRef};
 use pkcs8::der::{Decode, Encode, Reader, Tag, Tagged};
 use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef, SubjectPublicKeyInfoRef};
-use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::Zeroizing;
 
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
@@ -175,7 +175,7 @@ pub fn rsa_public_key_info(key: &[u8]) -> Option<Vec<u8>> {
 }
 
 pub fn certified_key(certificate: &[u8]) -> Option<Vec<u8>> {
-    Some(X509Certificate::from_der(certificate).ok()?.1.public_key().raw.to_vec())
+    Some(CertificateFields::from_der(certificate)?.public_key_info().to_vec())
 }
 
 /// PKCS #8 for a seed or a scalar. Fails unless `public` is its raw public key.

@@ -1,7 +1,6 @@
 //! Reads all TLS files once, and builds the configurations for listeners and for calls to peers.
 
 use super::{
-    facts::Facts,
     files::{FileMistake, authorities, chain, first_expiry, mistake, private_key},
     refusals::TellsRefusals,
     verifier::{PeerVerifier, node_identity, peer_certificate},
@@ -17,6 +16,7 @@ use claviger_core::{
     time::UnixMs,
 };
 use claviger_env::network::PeerCertificate;
+use claviger_server::{Leaf, read_leaf};
 use rustls::{
     ClientConfig, ServerConfig,
     client::{Resumption, danger::ServerCertVerifier},
@@ -132,14 +132,14 @@ pub fn identity_seed(files: &TlsFiles) -> Result<Secret32, FileMistake> {
 struct Own {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    facts: Facts,
+    facts: Leaf,
 }
 
 impl Own {
     fn load(files: &TlsFiles, now: UnixMs) -> Result<Own, FileMistake> {
         let (chain, key) = (chain(&files.cert)?, private_key(&files.key)?);
         let facts =
-            Facts::of(&chain[0]).ok_or_else(|| mistake(&files.cert, "holds no certificate that can be read"))?;
+            read_leaf(&chain[0]).ok_or_else(|| mistake(&files.cert, "holds no certificate that can be read"))?;
         if facts.expires_at < now {
             return Err(mistake(&files.cert, format!("expired at {}; renew it", facts.expires_at)));
         }

@@ -1,8 +1,8 @@
 //! Notices certificates that connect shortly before they expire, and logs each owner once an hour.
 
-use super::Facts;
 use claviger_core::time::UnixMs;
 use claviger_host::expiry;
+use claviger_server::Leaf;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub struct ExpiryWarnings {
 
 impl ExpiryWarnings {
     /// True if this proven certificate is due for renewal.
-    pub fn check(&self, facts: &Facts, now: UnixMs) -> bool {
+    pub fn check(&self, facts: &Leaf, now: UnixMs) -> bool {
         if !expiry::is_due(facts.valid_from.0, facts.expires_at.0, now.0) {
             return false;
         }

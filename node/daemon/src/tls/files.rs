@@ -1,12 +1,12 @@
 //! Reads files of certificates and keys. Limits their size, and names the file in each refusal.
 
-use super::Facts;
 use claviger_core::name::NodeId;
 use claviger_core::secret::{Secret32, SecretBytes};
 use claviger_core::ticket::Ticket;
 use claviger_core::time::UnixMs;
 use claviger_host::pem_file;
 use claviger_host::private_file::is_too_open;
+use claviger_server::read_leaf;
 use rustls::RootCertStore;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::{
@@ -51,7 +51,7 @@ pub(super) fn authorities(file: &Path) -> Result<Arc<RootCertStore>, FileMistake
 /// When the first of the authorities in a PEM file expires.
 pub(super) fn first_expiry(file: &Path) -> Result<UnixMs, FileMistake> {
     let ends =
-        chain(file)?.iter().map(|cert| Facts::of(cert).map(|facts| facts.expires_at)).collect::<Option<Vec<_>>>();
+        chain(file)?.iter().map(|cert| read_leaf(cert).map(|facts| facts.expires_at)).collect::<Option<Vec<_>>>();
     let first = ends.and_then(|ends| ends.into_iter().min());
     first.ok_or_else(|| mistake(file, "holds a certificate that cannot be read"))
 }

@@ -4,7 +4,6 @@
 
 mod credentials;
 mod expiry_warnings;
-mod facts;
 mod files;
 mod live;
 mod proven_chain;
@@ -18,7 +17,6 @@ mod tests;
 
 pub use credentials::{Credentials, Port, identity_seed};
 pub use expiry_warnings::ExpiryWarnings;
-pub use facts::Facts;
 pub use files::{FileMistake, pin, static_slot, ticket};
 pub use live::LiveTls;
 pub use proven_chain::ProvenChain;

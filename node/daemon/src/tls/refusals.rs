@@ -1,7 +1,7 @@
 //! Logs certificates that this node has refused, each issuer and each expired owner once: an operator finds the
 //! missing authority or the late caller, and a stranger cannot fill the log.
 
-use super::Facts;
+use claviger_host::x509::CertificateFields;
 use parking_lot::Mutex;
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
@@ -10,7 +10,6 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, UnixTime};
 use std::{collections::BTreeSet, sync::Arc};
-use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 /// Most lines until the certificates are reloaded.
 const TOLD_MAX: usize = 32;
@@ -32,9 +31,8 @@ impl TellsRefusals {
     /// Issuer and URIs of a refused certificate, unless it was logged for this cause. Certificates of an unknown issuer count as
     /// one, since a stranger can make any number of them.
     fn news(&self, der: &[u8], why: &Error) -> Option<(String, String)> {
-        let (_, cert) = X509Certificate::from_der(der).ok()?;
-        let (issuer, uri) =
-            (cert.issuer().to_string(), Facts::of(der).map(|facts| facts.uris.join(" ")).unwrap_or_default());
+        let fields = CertificateFields::from_der(der)?;
+        let (issuer, uri) = (fields.issuer(), fields.uris().collect::<Vec<_>>().join(" "));
         let owner = if has_expired(why) { uri.as_str() } else { "" };
         let mut told = self.told.lock();
         let is_new = told.len() < TOLD_MAX && told.insert(format!("{issuer} {owner}"));

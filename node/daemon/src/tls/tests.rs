@@ -7,6 +7,7 @@ use super::{
 use crate::clock::MachineClock;
 use claviger_core::name::NodeId;
 use claviger_env::clock::Clock;
+use claviger_server::read_leaf;
 use rustls::{client::danger::ServerCertVerifier, crypto::aws_lc_rs, server::danger::ClientCertVerifier};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject};
 use std::{
@@ -38,7 +39,7 @@ fn a_node_is_believed_under_any_address() {
     assert_eq!(judged(&authority, &node), [true, true]);
     let said = peer_certificate(&node.der, &"acme.example".parse().unwrap()).unwrap();
     assert_eq!(said.claims, NodeId(2));
-    assert_eq!(Some(said.key), Facts::of(&node.der).unwrap().ed25519);
+    assert_eq!(Some(said.key), read_leaf(&node.der).unwrap().ed25519);
 }
 
 #[test]
@@ -66,10 +67,10 @@ fn refuses_certificates_of_anybody_else() {
 #[test]
 fn reads_of_a_certificate_refuse_what_follows_it() {
     let mut der = Authority::new().node(1).der;
-    assert!(Facts::of(&der).is_some());
+    assert!(read_leaf(&der).is_some());
     der.push(0);
-    assert_eq!(Facts::of(&der), None);
-    assert_eq!(Facts::of(&[]), None);
+    assert_eq!(read_leaf(&der), None);
+    assert_eq!(read_leaf(&[]), None);
 }
 
 #[test]

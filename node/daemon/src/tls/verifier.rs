@@ -1,10 +1,10 @@
 //! Verifies that a certificate belongs to a node: issued by the peers' authority, with an Ed25519 key, and with exactly
 //! one URI, which names a node of our own trust domain. DNS names are not checked: addresses change, identities do not.
 
-use super::facts::Facts;
 use crate::config::canonical;
 use claviger_core::name::{Identity, IdentityKind, NodeId, Segment};
 use claviger_env::network::PeerCertificate;
+use claviger_server::{Leaf, read_leaf};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
     client::{
@@ -25,7 +25,7 @@ use std::sync::Arc;
 /// # Errors
 /// Why it is not the certificate of a node in `domain`.
 pub fn peer_certificate(der: &[u8], domain: &Segment) -> Result<PeerCertificate, &'static str> {
-    let facts = Facts::of(der).ok_or("the certificate cannot be read")?;
+    let facts = read_leaf(der).ok_or("the certificate cannot be read")?;
     let (of, claims) = node_identity(&facts)?;
     if of != *domain {
         return Err("the certificate is of another trust domain");
@@ -35,7 +35,7 @@ pub fn peer_certificate(der: &[u8], domain: &Segment) -> Result<PeerCertificate,
 }
 
 /// The trust domain and the number in a node's only URI.
-pub(super) fn node_identity(facts: &Facts) -> Result<(Segment, NodeId), &'static str> {
+pub(super) fn node_identity(facts: &Leaf) -> Result<(Segment, NodeId), &'static str> {
     let [uri] = facts.uris.as_slice() else { return Err("a node's certificate needs exactly one URI name") };
     let identity: Identity = uri.parse().map_err(|_| "its URI is not spiffe://{domain}/claviger/node/{number}")?;
     if identity.kind != IdentityKind::Node {

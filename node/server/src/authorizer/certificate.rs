@@ -2,9 +2,8 @@
 
 use claviger_core::crypto;
 use claviger_core::name::{KeyHash, VerifyingKey};
-use x509_parser::extensions::GeneralName;
-use x509_parser::oid_registry::OID_SIG_ED25519;
-use x509_parser::prelude::{FromDer, X509Certificate};
+use claviger_core::time::UnixMs;
+use claviger_host::x509::CertificateFields;
 
 /// URIs read from one certificate, at most. More than one is refused, so more need not be read.
 const URIS_MAX: usize = 8;
@@ -17,30 +16,18 @@ pub struct Leaf {
     /// SHA-256 of the SubjectPublicKeyInfo.
     pub key_hash: KeyHash,
     pub ed25519: Option<VerifyingKey>,
+    pub valid_from: UnixMs,
+    pub expires_at: UnixMs,
 }
 
 /// Parses a certificate in DER. None if it is malformed, or if bytes follow it.
 pub fn read_leaf(der: &[u8]) -> Option<Leaf> {
-    let (rest, certificate) = X509Certificate::from_der(der).ok()?;
-    if !rest.is_empty() {
-        return None;
-    }
-    let spki = certificate.public_key();
-    // RFC 8410 §3: Ed25519 has no parameters. The daemon reads certificates by the same rule.
-    let algorithm = &spki.algorithm;
-    let ed25519 = algorithm.algorithm == OID_SIG_ED25519 && algorithm.parameters.is_none();
+    let fields = CertificateFields::from_der(der)?;
     Some(Leaf {
-        uris: uris(&certificate)?,
-        key_hash: KeyHash(crypto::sha256(&[spki.raw]).0),
-        ed25519: ed25519.then(|| spki.subject_public_key.data.as_ref().try_into().ok().map(VerifyingKey)).flatten(),
+        uris: fields.uris().take(URIS_MAX).map(str::to_owned).collect(),
+        key_hash: KeyHash(crypto::sha256(&[fields.public_key_info()]).0),
+        ed25519: fields.ed25519_key().map(VerifyingKey),
+        valid_from: UnixMs(fields.not_before_ms()),
+        expires_at: UnixMs(fields.not_after_ms()),
     })
-}
-
-fn uris(certificate: &X509Certificate<'_>) -> Option<Vec<String>> {
-    let Some(names) = certificate.subject_alternative_name().ok()? else { return Some(Vec::new()) };
-    let uri = |name: &GeneralName<'_>| match name {
-        GeneralName::URI(uri) => Some((*uri).to_owned()),
-        _ => None,
-    };
-    Some(names.value.general_names.iter().filter_map(uri).take(URIS_MAX).collect())
 }
