@@ -9,6 +9,7 @@ pub mod contract;
 pub mod disk;
 pub mod entropy;
 pub mod hsm;
+pub mod memory_disk;
 pub mod network;
 pub mod runtime;
 pub mod stand_ins;

@@ -113,12 +113,7 @@ impl StateCopies {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::Memory;
-    use crate::machine::tests::store;
-
-    fn write(disk: &mut Memory, batch: Batch) {
-        batch.0.into_iter().for_each(|change| store(disk, change));
-    }
+    use claviger_env::memory_disk::MemoryPairs;
 
     fn record(value: &'static [u8]) -> Batch {
         let mut batch = Batch::default();
@@ -128,20 +123,20 @@ mod tests {
 
     #[test]
     fn banks_take_turns_and_are_apart() {
-        let mut disk = Memory::default();
+        let mut disk = MemoryPairs::default();
         let old = StateCopy::current(&disk).unwrap();
         let new = old.next();
-        write(&mut disk, old.place(record(b"old")));
-        write(&mut disk, new.place(record(b"new")));
+        disk.apply(old.place(record(b"old")));
+        disk.apply(new.place(record(b"new")));
         assert_eq!((new.next().space(Space::Records), old), (Space::Records, StateCopy(0)));
-        let read = |bank: StateCopy, disk: &Memory| {
-            bank.of(Arc::new(Memory(disk.0.clone()))).read(Space::Records, b"key").unwrap().map(|v| v.to_vec())
+        let read = |bank: StateCopy, disk: &MemoryPairs| {
+            bank.of(Arc::new(MemoryPairs(disk.0.clone()))).read(Space::Records, b"key").unwrap().map(|v| v.to_vec())
         };
         assert_eq!((read(old, &disk), read(new, &disk)), (Some(b"old".to_vec()), Some(b"new".to_vec())));
         let mut switch = Batch::default();
         new.select(&mut switch);
         old.clear(&mut switch);
-        write(&mut disk, switch);
+        disk.apply(switch);
         assert_eq!(StateCopy::current(&disk), Ok(new));
         assert_eq!((read(old, &disk), read(new, &disk)), (None, Some(b"new".to_vec())));
         assert_eq!((old.is_empty(&disk), new.is_empty(&disk)), (Ok(true), Ok(false)));

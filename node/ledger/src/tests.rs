@@ -1,7 +1,7 @@
 //! Tests that need a whole ledger, but no cluster: one node on a disk in memory.
 
-use crate::machine::tests::{genesis, init_txn, key, store};
-use crate::machine::{Memory, lineage_of};
+use crate::machine::lineage_of;
+use crate::machine::tests::{genesis, init_txn, key};
 use crate::{
     Env, Fatal, Forgotten, Ledger, LedgerConfig, Observer, PinRefused, ProposeFailed, Revision, RolledBack,
     StartFailed, Timings, TxnSigner,
@@ -15,12 +15,13 @@ use claviger_core::record::RecordKey;
 use claviger_core::time::UnixMs;
 use claviger_core::txn::{Batch, Effect, Outcome, Precondition, Put, SignedBatch, Txn};
 use claviger_env::clock::Clock;
-use claviger_env::disk::{self, AppendFile, BoxFuture, Disk, DiskFailed, Pair, Reading, Space};
+use claviger_env::disk::{self, Disk, Reading, Space};
 use claviger_env::entropy::Entropy;
+use claviger_env::memory_disk::MemoryDisk;
 use claviger_env::runtime;
 use network::{Hub, Wire};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
@@ -34,71 +35,6 @@ mod refused;
 mod snapshots;
 
 const LIMIT: Duration = Duration::from_secs(5);
-
-/// A disk in memory. Every write takes a millisecond.
-#[derive(Default)]
-pub(crate) struct MemoryDisk(pub Mutex<Memory>, pub Mutex<BTreeMap<String, Arc<MemoryFile>>>);
-
-/// A file in memory. Every sync takes a millisecond.
-#[derive(Default)]
-pub(crate) struct MemoryFile(pub Mutex<Vec<u8>>);
-
-impl AppendFile for MemoryFile {
-    fn append(&self, bytes: &[u8]) -> Result<(), DiskFailed> {
-        self.0.lock().extend_from_slice(bytes);
-        Ok(())
-    }
-    fn sync(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        Box::pin(async {
-            runtime::sleep(Duration::from_millis(1)).await;
-            Ok(())
-        })
-    }
-    fn len(&self) -> Result<u64, DiskFailed> {
-        Ok(self.0.lock().len() as u64)
-    }
-    fn read_at(&self, offset: u64, count: usize) -> Result<Vec<u8>, DiskFailed> {
-        Ok(self.0.lock().iter().skip(offset as usize).take(count).copied().collect())
-    }
-    fn cut(&self, length: u64) -> Result<(), DiskFailed> {
-        self.0.lock().truncate(length as usize);
-        Ok(())
-    }
-}
-
-impl Reading for MemoryDisk {
-    fn read(&self, space: Space, key: &[u8]) -> Result<Option<bytes::Bytes>, DiskFailed> {
-        self.0.lock().read(space, key)
-    }
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
-        self.0.lock().scan(space, from, to, limit)
-    }
-}
-
-impl Disk for MemoryDisk {
-    fn write(&self, batch: disk::Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        let mut memory = self.0.lock();
-        batch.0.into_iter().for_each(|change| store(&mut memory, change));
-        Box::pin(async {
-            runtime::sleep(Duration::from_millis(1)).await;
-            Ok(())
-        })
-    }
-    fn pin(&self) -> Arc<dyn Reading> {
-        Arc::new(Memory(self.0.lock().0.clone()))
-    }
-    fn open(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
-        Ok(self.1.lock().entry(name.to_owned()).or_default().clone())
-    }
-    fn files(&self) -> Result<Vec<String>, DiskFailed> {
-        Ok(self.1.lock().keys().cloned().collect())
-    }
-    fn remove(&self, name: &str) -> Result<(), DiskFailed> {
-        let held = self.1.lock().remove(name);
-        assert!(held.is_none_or(|file| Arc::strong_count(&file) == 1), "a file that is removed is held by nobody");
-        Ok(())
-    }
-}
 
 struct Stopwatch(runtime::Instant);
 
@@ -450,11 +386,11 @@ fn a_log_with_a_hole_or_an_entry_in_another_place_is_not_opened() {
         assert!(held.len() > 5, "the founding, a blank one, and five batches");
         for index in 1..held.len() - 1 {
             let at = place(index);
-            let gone = rig.disk.0.lock().0.remove(&at).unwrap();
+            let gone = rig.disk.pairs.lock().0.remove(&at).unwrap();
             assert!(matches!(rig.try_start().await.err(), Some(StartFailed::Damaged(_))), "without {index}");
-            rig.disk.0.lock().0.insert(at.clone(), held[index - 1].1.clone());
+            rig.disk.pairs.lock().0.insert(at.clone(), held[index - 1].1.clone());
             assert!(matches!(rig.try_start().await.err(), Some(StartFailed::Damaged(_))), "another at {index}");
-            rig.disk.0.lock().0.insert(at, gone);
+            rig.disk.pairs.lock().0.insert(at, gone);
         }
         let ledger = rig.start().await;
         assert_eq!(ledger.read_index(LIMIT).await.unwrap().txn_count, 5);
@@ -466,37 +402,37 @@ fn tables_that_went_back_behind_their_watermark_are_not_opened() {
     simulate(async {
         let rig = Rig::new();
         let ledger = rig.founded().await;
-        let then = rig.disk.0.lock().0.clone();
+        let then = rig.disk.pairs.lock().0.clone();
         for id in 0..4 {
             ledger.propose(idle(&ledger, 0xd0 + id), LIMIT).await.unwrap();
         }
         runtime::sleep(Duration::from_secs(1)).await;
         ledger.shutdown().await;
-        let (now, marks) = (rig.disk.0.lock().0.clone(), rig.disk.1.lock()["mark-1"].clone());
-        rig.disk.0.lock().0 = then;
-        let before = rig.disk.0.lock().0.clone();
+        let (now, marks) = (rig.disk.pairs.lock().0.clone(), rig.disk.files.lock()["mark-1"].clone());
+        rig.disk.pairs.lock().0 = then;
+        let before = rig.disk.pairs.lock().0.clone();
         let refused = rig.try_start().await.err();
         assert!(
             matches!(refused, Some(StartFailed::RolledBack(RolledBack { lost: Forgotten::Log { .. }, .. }))),
             "{refused:?}"
         );
         assert!(refused.unwrap().to_string().contains("went back in time: its log ends at entry"));
-        assert_eq!(rig.disk.0.lock().0, before, "and nothing was written");
+        assert_eq!(rig.disk.pairs.lock().0, before, "and nothing was written");
 
-        rig.disk.0.lock().0 = now.clone();
-        rig.disk.0.lock().0.remove(&(Space::Raft, "vote".into()));
+        rig.disk.pairs.lock().0 = now.clone();
+        rig.disk.pairs.lock().0.remove(&(Space::Raft, "vote".into()));
         let refused = rig.try_start().await.err();
         assert!(
             matches!(refused, Some(StartFailed::RolledBack(RolledBack { lost: Forgotten::Vote { .. }, .. }))),
             "{refused:?}"
         );
 
-        rig.disk.0.lock().0 = now;
-        let held = std::mem::take(&mut *marks.0.lock());
+        rig.disk.pairs.lock().0 = now;
+        let held = std::mem::take(&mut *marks.bytes.lock());
         assert!(matches!(rig.try_start().await.err(), Some(StartFailed::Damaged(_))), "without its mark");
-        *marks.0.lock() = held.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == 20)).collect();
+        *marks.bytes.lock() = held.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == 20)).collect();
         assert!(matches!(rig.try_start().await.err(), Some(StartFailed::Damaged(_))), "with a flipped bit");
-        *marks.0.lock() = held;
+        *marks.bytes.lock() = held;
         let ledger = rig.start().await;
         assert_eq!(ledger.read_index(LIMIT).await.unwrap().txn_count, 5);
     });
@@ -507,10 +443,10 @@ fn tables_that_are_gone_are_named() {
     simulate(async {
         let rig = Rig::new();
         rig.founded().await.shutdown().await;
-        rig.disk.0.lock().0.clear();
+        rig.disk.pairs.lock().0.clear();
         let refused = rig.try_start().await.err().map(|why| why.to_string()).unwrap_or_default();
         assert!(refused.contains("its tables are missing"), "{refused}");
-        assert!(rig.disk.0.lock().0.is_empty(), "and nothing was written");
+        assert!(rig.disk.pairs.lock().0.is_empty(), "and nothing was written");
     });
 }
 

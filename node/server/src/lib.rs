@@ -12,8 +12,6 @@ pub mod fuzz;
 mod key_cache;
 mod key_schedule;
 pub mod membership;
-#[cfg(test)]
-mod memory;
 mod metrics;
 mod node;
 mod peers;

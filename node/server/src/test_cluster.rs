@@ -1,6 +1,5 @@
 //! A cluster of three nodes with disks in memory, an administrator and three custodians, for the tests of this crate.
 
-use crate::memory::MemoryDisk;
 use crate::node::{Env, Node, NodeConfig, Timings, Unseal};
 use crate::unsealer::SealStatus;
 use crate::unsealer::{InitRequest, Module, Offer};
@@ -22,6 +21,7 @@ use claviger_core::secret::Secret32;
 use claviger_core::time::UnixMs;
 use claviger_env::clock::Clock;
 use claviger_env::disk::BoxFuture;
+use claviger_env::memory_disk::MemoryDisk;
 use claviger_env::network::{Answer, CallFailed, Frame, FrameKind, Listener, Network, PeerCertificate, PortState};
 use claviger_env::runtime::{self, Context};
 use claviger_env::stand_ins::{Counted, SoftHsm};

@@ -14,8 +14,6 @@ mod view;
 pub(crate) use claviger_core::config_chain::{ConfigChain, lineage_of};
 pub(crate) use claviger_core::state::{AppliedState, Sum};
 pub(crate) use index::Index;
-#[cfg(test)]
-pub(crate) use stored::Memory;
 pub(crate) use stored::{LoadFailed, bound_to, is_of_state, is_own, readable_level, scan_all, state_in};
 pub use view::LedgerView;
 pub(crate) use view::Published;

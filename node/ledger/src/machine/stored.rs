@@ -19,8 +19,6 @@ use claviger_core::state::{
 use claviger_core::txn::{Outcome, Put};
 use claviger_env::disk::{self, DiskFailed, Pair, Reading, Space};
 use std::collections::{BTreeMap, VecDeque};
-#[cfg(test)]
-use std::ops::Bound;
 use std::sync::Arc;
 
 /// Key of this replica's [`Soundness`].
@@ -322,23 +320,4 @@ pub(crate) fn state_in(reading: &dyn Reading) -> Result<Option<Bytes>, DiskFaile
 pub(crate) fn bound_to(state: &[u8], parts: &[&[u8]]) -> Digest {
     let digests: Vec<u8> = parts.iter().flat_map(|part| crypto::sha256(&[part]).0).collect();
     crypto::sha256(&[BESIDE_DOMAIN, &crypto::sha256(&[state]).0, &digests])
-}
-
-/// Pairs in memory that can be read like a disk.
-#[cfg(test)]
-#[derive(Default)]
-pub(crate) struct Memory(pub BTreeMap<(Space, bytes::Bytes), bytes::Bytes>);
-
-#[cfg(test)]
-impl Reading for Memory {
-    fn read(&self, space: Space, key: &[u8]) -> Result<Option<bytes::Bytes>, DiskFailed> {
-        Ok(self.0.get(&(space, bytes::Bytes::copy_from_slice(key))).cloned())
-    }
-
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
-        let from = Bound::Included((space, bytes::Bytes::copy_from_slice(from)));
-        let inside = |key: &bytes::Bytes| to.is_none_or(|to| key[..] < *to);
-        let pairs = self.0.range((from, Bound::Unbounded)).take_while(|((s, k), _)| *s == space && inside(k));
-        Ok(pairs.take(limit).map(|((_, k), v)| (k.clone(), v.clone())).collect())
-    }
 }

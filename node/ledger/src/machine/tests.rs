@@ -11,13 +11,13 @@ use claviger_core::name::{Digest, DiskId, NodeId};
 use claviger_core::record::Table;
 use claviger_core::secret::Secret;
 use claviger_core::time::UnixMs;
-use claviger_env::disk::{Change, Space};
-use std::ops::Bound;
+use claviger_env::disk::Space;
+use claviger_env::memory_disk::MemoryPairs;
 
 /// A state machine with its disk, and the keys of its cluster.
 struct World {
     machine: Machine,
-    memory: Memory,
+    memory: MemoryPairs,
     lineage: Lineage,
     index: u64,
     next_id: u64,
@@ -81,7 +81,7 @@ pub(crate) fn init_txn(countersigner: &SigningKey) -> Txn {
 impl World {
     fn unfounded() -> World {
         let lineage = lineage_of(&genesis());
-        let memory = Memory::default();
+        let memory = MemoryPairs::default();
         let machine = Machine::load(&memory, Some(lineage)).unwrap();
         World { machine, memory, lineage, index: 0, next_id: 0, key_number: 1 }
     }
@@ -113,7 +113,7 @@ impl World {
         };
         self.machine.close(self.index);
         self.machine.store_state(&mut writes);
-        writes.0.into_iter().for_each(|change| store(&mut self.memory, change));
+        self.memory.apply(writes);
         told
     }
 
@@ -160,24 +160,6 @@ impl World {
     /// The state as a checkpoint describes it. A refused transaction changes only the `txn_count`.
     fn state(&self) -> Checkpoint {
         self.machine.checkpoint().unwrap()
-    }
-}
-
-pub(crate) fn store(memory: &mut Memory, change: Change) {
-    match change {
-        Change::Put(space, key, value) => {
-            memory.0.insert((space, key), value);
-        }
-        Change::Delete(space, key) => {
-            memory.0.remove(&(space, key));
-        }
-        Change::DeleteRange(space, from, to) => {
-            let range = (Bound::Included((space, from)), Bound::Excluded((space, to)));
-            let keys: Vec<_> = memory.0.range(range).map(|(key, _)| key.clone()).collect();
-            keys.iter().for_each(|key| {
-                memory.0.remove(key);
-            });
-        }
     }
 }
 
@@ -425,7 +407,7 @@ fn a_state_is_read_back_as_it_was_and_refuses_a_changed_bit() {
         Some(LoadFailed::Damaged("the state is of another cluster"))
     );
     for place in world.memory.0.keys().cloned().collect::<Vec<_>>() {
-        let mut damaged = Memory(world.memory.0.clone());
+        let mut damaged = MemoryPairs(world.memory.0.clone());
         let mut value = damaged.0[&place].to_vec();
         *value.last_mut().unwrap() ^= 1;
         damaged.0.insert(place.clone(), value.into());
@@ -442,7 +424,7 @@ fn what_a_replica_knows_of_its_soundness_is_bound_to_its_state() {
     world.apply(vec![put]);
     assert!(Machine::load(&world.memory, Some(world.lineage)).is_ok());
     for old in [None, Some(before)] {
-        let mut spoilt = Memory(world.memory.0.clone());
+        let mut spoilt = MemoryPairs(world.memory.0.clone());
         match old {
             Some(old) => drop(spoilt.0.insert(soundness.clone(), old)),
             None => drop(spoilt.0.remove(&soundness)),
@@ -458,7 +440,7 @@ fn what_a_replica_knows_of_its_soundness_is_bound_to_its_state() {
 
 /// Why a load fails when one stored pair has another value.
 fn refused(world: &World, space: Space, key: Vec<u8>, value: Vec<u8>) -> &'static str {
-    let mut spoilt = Memory(world.memory.0.clone());
+    let mut spoilt = MemoryPairs(world.memory.0.clone());
     spoilt.0.insert((space, key.into()), value.into());
     match Machine::load(&spoilt, Some(world.lineage)) {
         Err(LoadFailed::Damaged(what)) => what,

@@ -525,13 +525,13 @@ impl RaftSnapshotBuilder<Types> for Builder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::Memory;
     use bytes::Bytes;
     use claviger_env::disk::Change;
+    use claviger_env::memory_disk::MemoryPairs;
 
     /// The content of the disk after a state without transactions was stored at each of these log indexes, one after the other.
-    fn stored(indexes: &[u64]) -> Memory {
-        let mut memory = Memory::default();
+    fn stored(indexes: &[u64]) -> MemoryPairs {
+        let mut memory = MemoryPairs::default();
         for index in indexes {
             let leader = super::super::LeaderId { term: 1, node_id: 1 };
             let position = Position { last: Some(LogId::new(leader, *index)), membership: StoredMembership::default() };
@@ -550,10 +550,10 @@ mod tests {
     fn a_position_is_read_with_the_state_that_it_was_stored_with_and_no_other() {
         let (old, new) = (stored(&[7]), stored(&[7, 8]));
         assert_eq!(Position::read(&new).ok().and_then(|read| read.last).map(|last| last.index), Some(8));
-        assert_eq!(Position::read(&Memory::default()).ok().map(|read| read.index()), Some(0));
+        assert_eq!(Position::read(&MemoryPairs::default()).ok().map(|read| read.index()), Some(0));
         for key in [LAST, MEMBERSHIP, b"a"] {
             let place = (Space::Machine, Bytes::from_static(key));
-            let mut spoilt = Memory(new.0.clone());
+            let mut spoilt = MemoryPairs(new.0.clone());
             spoilt.0.remove(&place);
             assert!(Position::read(&spoilt).is_err(), "without {key:?}");
             spoilt.0.insert(place.clone(), old.0[&place].clone());

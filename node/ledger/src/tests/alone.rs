@@ -258,7 +258,7 @@ fn a_recovery_grant_is_carried_out_within_an_hour_of_its_time_and_not_a_moment_l
         ledger.shutdown().await;
         for (expires_ms, now_ms, kept) in [(5, HOUR_MS + 5, true), (5, HOUR_MS + 6, false)] {
             let disk = Arc::new(super::MemoryDisk::default());
-            disk.0.lock().0 = rig.disk.0.lock().0.clone();
+            disk.pairs.lock().0 = rig.disk.pairs.lock().0.clone();
             let disk: Arc<dyn Disk> = disk;
             let given = signed(RecoveryGrant { expires: UnixMs(expires_ms), ..given.clone() });
             crate::recovery::keep(&*disk, given).await.unwrap();

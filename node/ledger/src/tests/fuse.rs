@@ -36,10 +36,10 @@ impl Fuse {
 
     /// Removes what was appended but not synced.
     pub fn lose_unsynced(&self) {
-        let files = self.0.disk.1.lock();
+        let files = self.0.disk.files.lock();
         for (name, synced) in &*self.0.synced.lock() {
             if let Some(file) = files.get(name) {
-                file.0.lock().truncate(*synced as usize);
+                file.bytes.lock().truncate(*synced as usize);
             }
         }
     }

@@ -47,7 +47,7 @@ async fn one_was_away() -> TestCluster {
 
 /// Flips a bit on the disk, which none of the node's own comparisons notices.
 fn flip(disk: &MemoryDisk) {
-    let mut memory = disk.0.lock();
+    let mut memory = disk.pairs.lock();
     let outcome = |key: &[u8], value: &[u8]| matches!(Remembered::read(key, value), Ok(Remembered::Outcome(..)));
     let held = memory.0.iter_mut().find(|((space, key), value)| *space == Space::Machine && outcome(key, value));
     let (_, value) = held.expect("an outcome is remembered");

@@ -175,7 +175,7 @@ fn any_flipped_bit_on_the_disk_is_noticed_before_it_becomes_the_state() {
             let mut flipped = value.to_vec();
             let at = times % flipped.len().max(1);
             flipped[at] ^= 1 << (times % 8);
-            two.rig.disk.0.lock().0.insert((space, key.clone()), flipped.into());
+            two.rig.disk.pairs.lock().0.insert((space, key.clone()), flipped.into());
             assert_eq!(two.give(&snapshot_sender, end).await.err(), Some(Turned::Unreadable), "{space:?} {key:02x?}");
             assert_eq!((two.state(), two.receiver.metrics().snapshots_refused), ((0, None), times as u64 + 1));
             assert_eq!((two.held(Space::RecordsOdd), two.held(Space::MachineOdd)), (0, 0), "nothing of it is kept");
@@ -199,7 +199,7 @@ fn a_pair_too_many_or_too_few_is_noticed() {
             two.offer(&snapshot_sender, false).await.unwrap();
             two.give_all(&snapshot_sender, chunks).await;
             {
-                let mut disk = two.rig.disk.0.lock();
+                let mut disk = two.rig.disk.pairs.lock();
                 match harm {
                     0 => drop(disk.0.insert((Space::MachineOdd, Bytes::from_static(b"z")), Bytes::new())),
                     _ => {
@@ -293,7 +293,7 @@ fn a_start_clears_what_nobody_will_go_on_with() {
     simulate(async {
         let two = Two::new().await;
         let stray = |two: &Two| {
-            drop(two.rig.disk.0.lock().0.insert((Space::RecordsOdd, Bytes::from_static(b"k")), Bytes::new()))
+            drop(two.rig.disk.pairs.lock().0.insert((Space::RecordsOdd, Bytes::from_static(b"k")), Bytes::new()))
         };
         stray(&two);
         let two = two.restart().await;

@@ -1,6 +1,7 @@
 use super::*;
-use crate::tests::{MemoryDisk, simulate};
+use crate::tests::simulate;
 use claviger_core::name::NodeId;
+use claviger_env::memory_disk::MemoryDisk;
 
 const DISK: DiskId = DiskId([4; 16]);
 
@@ -24,11 +25,11 @@ fn found(disk: &Arc<MemoryDisk>) -> Result<Option<DurableWatermark>, StartFailed
 }
 
 fn bytes(disk: &MemoryDisk, name: &str) -> Option<Vec<u8>> {
-    disk.1.lock().get(name).map(|file| file.0.lock().clone())
+    disk.files.lock().get(name).map(|file| file.bytes.lock().clone())
 }
 
 fn put(disk: &MemoryDisk, name: &str, bytes: &[u8]) {
-    *disk.1.lock().entry(name.into()).or_default().0.lock() = bytes.to_vec();
+    *disk.file(name).bytes.lock() = bytes.to_vec();
 }
 
 #[test]
@@ -106,7 +107,7 @@ fn marks_move_to_the_other_file_and_a_crash_on_the_way_loses_none() {
             assert_eq!(found(&disk).unwrap().unwrap().last, at(1, expected).1, "{written} bytes of the first mark");
             drop(begun(&disk).await);
             assert_eq!(disk.files().unwrap().len(), 1);
-            disk.1.lock().clear();
+            disk.files.lock().clear();
         }
     });
 }

@@ -73,11 +73,11 @@ impl Drop for PendingWrite<'_> {
 mod tests {
     use super::super::tests::key;
     use super::*;
-    use crate::memory::MemoryDisk;
     use claviger_core::audit::OutcomeWord;
     use claviger_core::name::{NodeId, TxnId};
     use claviger_core::time::UnixMs;
     use claviger_env::disk::{AppendFile, BoxFuture, DiskFailed};
+    use claviger_env::memory_disk::MemoryDisk;
     use futures_util::FutureExt;
     use futures_util::future::join_all;
 

@@ -2,13 +2,13 @@
 
 use super::reopen::{holds, reopen};
 use super::{AuditLog, AuditLogFailed, PREFIX, Writing};
-use crate::memory::MemoryDisk;
 use claviger_core::audit::{AuditLogReader, AuditLogWhy, AuditRecord, Head, OutcomeWord, Position, RecordFilter};
 use claviger_core::crypto::SigningKey;
 use claviger_core::error::UnavailableKind;
 use claviger_core::name::{Digest, Lineage, NodeId, TxnId};
 use claviger_core::time::UnixMs;
 use claviger_env::disk::Disk;
+use claviger_env::memory_disk::MemoryDisk;
 use std::sync::Arc;
 
 /// A disk that holds only an audit log.
@@ -43,7 +43,7 @@ impl Shelf {
     fn with(&self, file: u64, change: impl FnOnce(&mut Vec<u8>)) -> Shelf {
         let mut files = self.0.contents();
         change(files.get_mut(&format!("{PREFIX}{file:010}")).unwrap());
-        Shelf(MemoryDisk::of_files(files))
+        Shelf(MemoryDisk::from_files(files))
     }
 
     fn file_bytes(&self, file: u64) -> usize {
@@ -98,7 +98,7 @@ fn only_the_audit_log_that_a_head_was_signed_of_holds_it() {
         let head = audit_log.head(number);
         assert!(held(&audit_log, &head) && !held(&other, &head), "page {number}");
         let without = |file: u64| {
-            Shelf(MemoryDisk::of_files({
+            Shelf(MemoryDisk::from_files({
                 let mut files = audit_log.0.contents();
                 files.remove(&format!("{PREFIX}{file:010}"));
                 files
@@ -169,14 +169,14 @@ fn what_finds_no_room_is_written_once_there_is_some() {
     let (txn, intent) = (Some(TxnId([3; 16])), Some(Digest([4; 32])));
     let refused = AuditRecord { outcome: OutcomeWord::Unavailable(UnavailableKind::AuditLogFull), ..page() };
     audit_log.write(page()).unwrap();
-    disk.fill(true);
+    disk.set_full(true);
     assert!(audit_log.write_all([page(), AuditRecord { txn, intent, ..page() }]).is_err() && audit_log.failed());
     assert!(!audit_log.needs_restart());
     for _ in 0..3 {
         assert!(audit_log.write(refused.clone()).is_err());
     }
     assert!(audit_log.write_again().is_empty() && audit_log.failed(), "there is no room yet");
-    disk.fill(false);
+    disk.set_full(false);
     assert!(audit_log.write(refused).is_err(), "nothing is written before what was to be there first");
     assert_eq!(audit_log.write_again(), [TxnId([3; 16])]);
     assert!(!audit_log.failed());
@@ -215,10 +215,10 @@ async fn a_search_reads_all_files_and_fails_where_a_record_is_missing() {
 fn where_there_is_no_room_for_another_file_the_last_one_is_gone_on_with() {
     let disk = Arc::new(MemoryDisk::default());
     let audit_log = AuditLog::on(disk.clone(), NodeId(1), &key()).unwrap();
-    disk.fill(true);
+    disk.set_full(true);
     assert!(audit_log.belong(Lineage([7; 32])).is_err());
     assert_eq!(disk.contents().len(), 1, "an empty file is left");
-    disk.fill(false);
+    disk.set_full(false);
     audit_log.write(page()).unwrap();
     audit_log.belong(Lineage([7; 32])).unwrap();
     audit_log.write(page()).unwrap();

@@ -4,7 +4,6 @@ mod region;
 
 use super::{Recovery, RecoveryConsentRequest, RecoveryRequest, is_quorum};
 use crate::InitRequest;
-use crate::memory::MemoryDisk;
 use crate::node::{Env, Node};
 use crate::test_cluster::{LIMIT, Person, TestCluster, identity_key, opens, simulate};
 use crate::unsealer::resharing::tests::agreed;
@@ -14,6 +13,7 @@ use claviger_core::decide;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::name::NodeId;
 use claviger_core::policy::Operation;
+use claviger_env::memory_disk::MemoryDisk;
 use claviger_env::network::{Frame, FrameKind, PeerCertificate};
 use claviger_env::{entropy, runtime};
 use claviger_ledger::{RaftRole, Restored};

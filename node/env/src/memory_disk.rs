@@ -1,0 +1,138 @@
+//! A disk in memory, for tests. It has no faults but one: it can be full. The simulator has a disk that fails in all ways.
+
+use crate::disk::{AppendFile, Batch, BoxFuture, Change, Disk, DiskFailed, Pair, Reading, Space};
+use crate::runtime;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// The keys and values of a disk.
+#[derive(Clone, Default)]
+pub struct MemoryPairs(pub BTreeMap<(Space, Bytes), Bytes>);
+
+impl MemoryPairs {
+    pub fn apply(&mut self, batch: Batch) {
+        for change in batch.0 {
+            match change {
+                Change::Put(space, key, value) => drop(self.0.insert((space, key), value)),
+                Change::Delete(space, key) => drop(self.0.remove(&(space, key))),
+                Change::DeleteRange(space, from, to) => {
+                    self.0.retain(|(s, key), _| *s != space || *key < from || *key >= to);
+                }
+            }
+        }
+    }
+}
+
+impl Reading for MemoryPairs {
+    fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
+        Ok(self.0.get(&(space, Bytes::copy_from_slice(key))).cloned())
+    }
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
+        let is_inside = |key: &Bytes| to.is_none_or(|to| key[..] < *to);
+        let pairs = self.0.range((space, Bytes::copy_from_slice(from))..);
+        let pairs = pairs.take_while(|((s, key), _)| *s == space && is_inside(key));
+        Ok(pairs.take(limit).map(|((_, key), value)| (key.clone(), value.clone())).collect())
+    }
+}
+
+/// Each write of pairs and each sync of a file takes a millisecond. The fields are public, so that a test can damage them.
+#[derive(Default)]
+pub struct MemoryDisk {
+    pub pairs: Mutex<MemoryPairs>,
+    pub files: Mutex<BTreeMap<String, Arc<MemoryFile>>>,
+    is_full: Arc<AtomicBool>,
+}
+
+impl MemoryDisk {
+    /// A disk with only these files.
+    pub fn from_files(files: BTreeMap<String, Vec<u8>>) -> MemoryDisk {
+        let disk = MemoryDisk::default();
+        for (name, bytes) in files {
+            *disk.file(&name).bytes.lock() = bytes;
+        }
+        disk
+    }
+
+    /// Creates the file if it does not exist.
+    pub fn file(&self, name: &str) -> Arc<MemoryFile> {
+        let new = || Arc::new(MemoryFile { bytes: Mutex::default(), is_disk_full: self.is_full.clone() });
+        self.files.lock().entry(name.to_owned()).or_insert_with(new).clone()
+    }
+
+    /// While the disk is full, appending to a file fails.
+    pub fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Ordering::Relaxed);
+    }
+
+    /// The content of each file, by name.
+    pub fn contents(&self) -> BTreeMap<String, Vec<u8>> {
+        self.files.lock().iter().map(|(name, file)| (name.clone(), file.bytes.lock().clone())).collect()
+    }
+}
+
+impl Reading for MemoryDisk {
+    fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
+        self.pairs.lock().read(space, key)
+    }
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
+        self.pairs.lock().scan(space, from, to, limit)
+    }
+}
+
+impl Disk for MemoryDisk {
+    fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
+        self.pairs.lock().apply(batch);
+        Box::pin(simulate_sync())
+    }
+    fn pin(&self) -> Arc<dyn Reading> {
+        Arc::new(self.pairs.lock().clone())
+    }
+    fn open(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
+        Ok(self.file(name))
+    }
+    fn files(&self) -> Result<Vec<String>, DiskFailed> {
+        Ok(self.files.lock().keys().cloned().collect())
+    }
+    fn remove(&self, name: &str) -> Result<(), DiskFailed> {
+        let removed = self.files.lock().remove(name);
+        assert!(removed.is_none_or(|file| Arc::strong_count(&file) == 1), "{name} is removed while it is open");
+        Ok(())
+    }
+}
+
+pub struct MemoryFile {
+    pub bytes: Mutex<Vec<u8>>,
+    is_disk_full: Arc<AtomicBool>,
+}
+
+impl AppendFile for MemoryFile {
+    fn append(&self, bytes: &[u8]) -> Result<(), DiskFailed> {
+        if self.is_disk_full.load(Ordering::Relaxed) {
+            return Err(DiskFailed { doing: "appending", cause: "no room".into() });
+        }
+        self.bytes.lock().extend_from_slice(bytes);
+        Ok(())
+    }
+    fn sync(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
+        Box::pin(simulate_sync())
+    }
+    fn len(&self) -> Result<u64, DiskFailed> {
+        Ok(self.bytes.lock().len() as u64)
+    }
+    fn read_at(&self, offset: u64, count: usize) -> Result<Vec<u8>, DiskFailed> {
+        Ok(self.bytes.lock().iter().skip(offset as usize).take(count).copied().collect())
+    }
+    fn cut(&self, length: u64) -> Result<(), DiskFailed> {
+        self.bytes.lock().truncate(length as usize);
+        Ok(())
+    }
+}
+
+async fn simulate_sync() -> Result<(), DiskFailed> {
+    runtime::sleep(Duration::from_millis(1)).await;
+    Ok(())
+}
