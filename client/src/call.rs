@@ -151,7 +151,7 @@ impl Client {
         self.shared.preferred.load(Ordering::Relaxed)
     }
 
-    /// Sends `ask` with `send` until a node answers, no node can answer, or the deadline has passed.
+    /// Sends `request` with `send` until a node answers, no node can answer, or the deadline has passed.
     pub(crate) async fn call<Ask, Answer, Send, Sent>(
         &self,
         repeat: Repeat,
@@ -271,7 +271,7 @@ impl Client {
     /// Records the revision of an answer, and the node that gave it if another one was asked first.
     fn note<Answer: Dated>(&self, first: usize, index: usize, answer: Answer) -> Answer {
         self.saw(answer.revision());
-        // That a far node answers a call for it alone does not show that the near ones are silent.
+        // An answer from a far node that was asked directly does not show that the near nodes are down.
         if index != first || (self.only.is_some() && !self.is_far(index)) {
             self.shared.preferred.store(index, Ordering::Relaxed);
         }

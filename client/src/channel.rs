@@ -18,7 +18,8 @@ const SERVER_NAME: &str = "claviger.invalid";
 /// How often an idle connection is probed, and how long the answer may take, in milliseconds.
 const KEEP_ALIVE_MS: u64 = 10_000;
 const KEEP_ALIVE_ANSWER_MS: u64 = 5_000;
-/// A node counts as silent after twice the time of its last answer, within these bounds. So a long link does not count as silence.
+/// A node counts as silent after twice the latency of its last answer, within these bounds. So a slow link is not
+/// mistaken for silence.
 const SILENCE_MIN: Duration = Duration::from_millis(300);
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// An older answer says nothing about the latency. It may be the slow last one of a node that the client has left.
@@ -81,7 +82,8 @@ impl Line {
         *lock(&self.last_answer) = Some((now, now - sent));
     }
 
-    /// When the node counts as silent for a request that left at `sent`, unless it answers any call before.
+    /// The time at which the node counts as silent for a request that was sent at `sent`, unless it answers some call
+    /// first.
     pub(crate) fn silent_at(&self, sent: Instant) -> Instant {
         let recent = lock(&self.last_answer).filter(|(answered, _)| sent.duration_since(*answered) < LATENCY_KEPT);
         let (answered, took) = recent.unwrap_or((sent, Duration::ZERO));

@@ -31,7 +31,7 @@ pub(crate) fn is_known(header: &[u8]) -> bool {
     header.starts_with(b"CLAV\x01\x02\0\0") || header.starts_with(b"CLAV\x02\x02\0\0")
 }
 
-/// The node's answer has another form, or the stream is too long.
+/// A chunk cannot be sealed or opened, or the stream has too many chunks.
 struct Unusable;
 
 impl ChunkCipher {
@@ -77,7 +77,7 @@ impl ChunkCipher {
     ) -> Result<StreamDone, StreamError> {
         let open = |chunk: &mut [u8], last: bool, out: &mut Vec<u8>| {
             let (nonce, aad) = self.next(last).ok_or(Unusable)?;
-            // A stream whose length is a multiple of a chunk's ends with a full one.
+            // If the plaintext fills its last chunk, no empty chunk follows. So only the first chunk may be empty.
             if chunk.len() == TAG_BYTES && self.number != Some(1) {
                 return Err(Unusable);
             }
@@ -100,7 +100,7 @@ impl ChunkCipher {
     }
 }
 
-/// Reads chunks of this size, and writes what `each` makes of them. Returns how much that was.
+/// Reads chunks of this size, and writes the output of `transform` for each. Returns the bytes written.
 async fn pass(
     chunk_bytes: usize,
     mut each: impl FnMut(&mut [u8], bool, &mut Vec<u8>) -> Result<(), Unusable>,
@@ -150,7 +150,7 @@ async fn fill(from: &mut (impl AsyncRead + Unpin), buffer: &mut Vec<u8>, bytes: 
     Ok(())
 }
 
-/// As a node refuses it.
+/// The same error that a node returns for a damaged ciphertext.
 fn damaged(written_bytes: u64) -> StreamError {
     let error = Error::Refused {
         code: Code::InvalidArgument,

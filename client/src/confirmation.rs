@@ -75,7 +75,7 @@ impl Client {
         self.call(repeat, ask, signed).await
     }
 
-    /// A node with an empty disk reports its status too, but knows no lineage.
+    /// The seal status of an open node. A node with an empty disk reports its status too, but knows no lineage.
     async fn status_of_open_node(&self) -> Result<v1::GetSealStatusResponse, Error> {
         let send = |channel, ask| async move {
             let status = SealClient::new(channel).get_seal_status(ask).await?;

@@ -178,7 +178,7 @@ impl fmt::Display for Why {
 /// requested revision.
 const BEHIND: &str = "revision";
 
-/// The outcome of one attempt, which decides the next step.
+/// Why one attempt failed, which decides the next step.
 pub(crate) enum Attempt {
     /// The answer is final.
     Final(Error),
@@ -223,7 +223,7 @@ impl Attempt {
             | Code::Aborted
             | Code::ResourceExhausted
             | Code::OutOfRange) => Attempt::Final(Error::Refused { code, reason, message }),
-            // An older release, which has done nothing and says nothing: another node may be newer.
+            // A node of an older release does not know the call, and has done nothing. Another node may be newer.
             Code::Unimplemented if !broken && message.is_empty() => {
                 let message = "the nodes that were asked do not know this call: upgrade them".into();
                 Attempt::Behind(Error::Refused { code, reason, message })

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 const DIAL_WAIT: Duration = Duration::from_millis(1_500);
 
 impl Client {
-    /// Calls `ask` with each client of [`Client::each`], all at once, and returns the outcomes in that order.
+    /// Calls `call` with each client of [`Client::each`], all at once, and returns the outcomes in that order.
     ///
     /// After the first answer, the other nodes have `others_wait`. A node is not awaited at all once this client has tried to connect to it
     /// for 1.5 s, so a series of such calls waits only once for a lost node.

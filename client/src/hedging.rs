@@ -96,7 +96,7 @@ impl Client {
     }
 }
 
-/// Never ends without a time.
+/// Sleeps for ever if `time` is `None`.
 async fn sleep_until_some(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,

@@ -54,8 +54,8 @@ impl Client {
         self.call(Repeat::Unsent, ask, |channel, ask| async move { seal(channel).offer_share(ask).await }).await
     }
 
-    /// Lets a node request a recovery grant from its custodians, so that it can go on alone. If it has requested one
-    /// already, returns how far that is. Ask only this node, see [`Client::each`].
+    /// Lets a node request a mandate from its custodians, so that it can go on alone. If it has requested one already,
+    /// returns its progress. Ask only this node, see [`Client::each`].
     pub async fn begin_recovery(&self) -> Result<v1::BeginRecoveryResponse, Error> {
         self.begin_recovery_without(Vec::new()).await
     }
@@ -66,8 +66,8 @@ impl Client {
         self.begin_recovery_as(v1::BeginRecoveryRequest { unasked, ..Default::default() }).await
     }
 
-    /// As [`Client::begin_recovery`], but only to rehearse the restore of a snapshot. Check that the recovery grant in
-    /// the answer says so: an older release requests a real one.
+    /// As [`Client::begin_recovery`], but only to rehearse the restore of a snapshot. Check that the mandate in the
+    /// answer says so: an older release requests a real one.
     pub async fn begin_restore_rehearsal(&self) -> Result<v1::BeginRecoveryResponse, Error> {
         self.begin_recovery_as(v1::BeginRecoveryRequest { rehearsal: true, ..Default::default() }).await
     }
@@ -82,13 +82,13 @@ impl Client {
         self.call(Repeat::InTurn, ask, |channel, ask| async move { seal(channel).begin_recovery(ask).await }).await
     }
 
-    /// The recovery grant that the node requests, for the custodians who must sign it.
+    /// The mandate that the node requests, for the custodians who must sign it.
     pub async fn recovery(&self) -> Result<v1::GetRecoveryResponse, Error> {
         let ask = v1::GetRecoveryRequest {};
         self.call(Repeat::Always, ask, |channel, ask| async move { seal(channel).get_recovery(ask).await }).await
     }
 
-    /// Submits a custodian's signature under a recovery grant. *Once*: the second time it is a duplicate.
+    /// Submits a custodian's signature on a mandate. *Once*: the second time it is a duplicate.
     pub async fn consent_to_recovery(
         &self,
         ask: v1::ConsentToRecoveryRequest,

@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
-/// Calls under way in one client from which on they share a stream. With fewer, a stream saves nothing.
+/// Calls share a stream once this many are under way in one client. With fewer, a stream saves nothing.
 const STREAM_CALLS_MIN: usize = 8;
 /// Most calls on the stream at once, as many as a node accepts from one stream. Others wait.
 const STREAM_CALLS_MAX: usize = 256;

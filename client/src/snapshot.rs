@@ -77,8 +77,8 @@ impl Client {
     }
 }
 
-/// Sends all pieces, and waits for the answer. If a piece cannot be read, the call is cancelled, not closed in order:
-/// the node must not take a part for the whole.
+/// Sends all pieces, and waits for the answer. If a piece cannot be read, the call is cancelled instead of closed, so
+/// that the node does not mistake a partial snapshot for a complete one.
 async fn give(
     channel: Channel,
     pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
@@ -92,7 +92,7 @@ async fn give(
         answer = &mut answer => answer,
         sent = &mut sending => match sent {
             Err(unread) => {
-                // Cancels the call before the sending half is dropped, which would close it in order.
+                // Cancels the call first: dropping the sending half would end the stream as if it were complete.
                 drop(answer);
                 Err(Status::data_loss(unread.cause.to_string()))
             }
@@ -101,7 +101,7 @@ async fn give(
     }
 }
 
-/// Why reading failed. Keeps the sending half, so that the call is not closed in order.
+/// Why reading failed. Keeps the sending half, because dropping it would end the stream as if it were complete.
 struct Unread {
     cause: io::Error,
     _frames: mpsc::Sender<v1::RestoreSnapshotRequest>,

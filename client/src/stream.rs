@@ -90,7 +90,8 @@ impl Client {
         cipher.seal(&made.header, made.version, from, to).await
     }
 
-    /// Nodes of 0.2.0 have only `GenerateMessageKey`. None from those of 0.1.0.
+    /// Requests a message key. Nodes of 0.2.0 have only `GenerateMessageKey`. Returns `None` for nodes of 0.1.0, which
+    /// have neither call.
     async fn new_message_key(
         &self,
         name: &str,
@@ -187,7 +188,8 @@ impl Client {
             sent = &mut sending => sent,
         };
         if let Err(Unread { cause, frames }) = sent {
-            // The answers first: the node must not take a part for the whole.
+            // Drop the receiving half first, to cancel the call. Otherwise the node would mistake the partial input for
+            // a complete one.
             drop(receiving);
             drop(frames);
             return Err(StreamError::Read(cause));
@@ -287,7 +289,8 @@ where
     Ok(answers.map(|answers| Ends { frames, answers }))
 }
 
-/// Why reading the input failed. Keeps the sending half, so that the stream is not closed in order.
+/// Why reading the input failed. Keeps the sending half, because dropping it would end the stream as if it were
+/// complete.
 struct Unread<Frame> {
     cause: io::Error,
     frames: mpsc::Sender<Frame>,

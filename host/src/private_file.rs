@@ -7,9 +7,9 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 /// The same, except that the group may read.
 const ALL_BUT_GROUP_READS: u32 = 0o037;
 
-/// Whether other users can read or change the file than those who should. Its group may read it if root owns the file,
-/// as Kubernetes mounts secrets for a pod's `fsGroup`, or if it is a systemd credential, in a folder that only the
-/// service can enter.
+/// True if the file's permissions let other users read or change it. Its group may read it if root owns the file, as
+/// Kubernetes mounts secrets for a pod's `fsGroup`, or if it is a systemd credential, in a folder that only the service
+/// can enter.
 pub fn is_too_open(file: &Path, about: &Metadata) -> bool {
     let folder = env::var_os("CREDENTIALS_DIRECTORY").filter(|folder| !folder.is_empty());
     let credential = folder.is_some_and(|folder| file.starts_with(folder));

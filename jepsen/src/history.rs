@@ -119,7 +119,7 @@ pub struct KeyState {
     pub revision: u64,
 }
 
-/// One look at something that Claviger says about itself. `python/history.py` writes the same fields.
+/// One reading of a health signal that Claviger reports about itself. `python/history.py` writes the same fields.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Observation {
@@ -220,7 +220,7 @@ pub struct History {
     /// The `for` of each critical alert, in seconds, as Prometheus has read it.
     pub alert_rules: BTreeMap<String, f64>,
     pub final_state: FinalState,
-    /// Times, each with how long processes of this machine had waited for a processor until then.
+    /// Pairs of a time and the total time that processes of this machine had waited for a processor until then.
     pub cpu_pressure: Vec<(Nanos, Nanos)>,
     pub node_regions: BTreeMap<NodeId, Region>,
     pub client_regions: BTreeMap<String, Region>,

@@ -56,7 +56,7 @@ pub struct RunArgs {
     store: PathBuf,
 }
 
-/// Plays a run and checks it. An error means that there is no verdict.
+/// Executes a run and checks it. An error means that there is no verdict.
 pub fn run(args: &RunArgs) -> Result<Verdict> {
     let seed = args.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let schedule = Schedule::plan(seed, args.time, &args.nemesis, args.nodes, args.regions)?;
@@ -114,7 +114,7 @@ fn play(run: &mut Run, schedule: &Schedule, prefix: &str, home: &Folder) -> Resu
     let stopped = workloads.stop();
     interrupt::check()?;
     let whole = played.and(stopped).and_then(|()| cluster.await_whole());
-    // Even a cluster that is not whole may show what it has lost.
+    // Read the state even if the cluster is not healthy: it may still show what it has lost.
     let read = workload::read_final_state(run).about("cannot read the final state");
     Ok(whole.and(read).err())
 }

@@ -31,7 +31,7 @@ pub struct Run {
     pub folder: PathBuf,
     pub seed: u64,
     pub workloads: Vec<Workload>,
-    /// The run is unknown unless each of these has happened.
+    /// The run's verdict is unknown unless each of these has happened.
     pub nemeses: Vec<String>,
     /// How long the nemeses are scheduled for.
     pub duration_seconds: u64,

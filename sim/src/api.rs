@@ -1,5 +1,5 @@
-//! A door of its own into the core service, as thin as the others: a visit is opened, asked, closed. What comes between
-//! client and node is here too: the way there, the way back, and patience.
+//! The simulator's API: a thin adapter, like the gRPC one, that creates a request context, calls the service and closes
+//! the context. It also simulates the path between client and node: latency, lost responses and timeouts.
 
 mod chunks;
 mod stream;
@@ -25,48 +25,48 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Longest that an operator waits for an answer: a hand-over takes its time.
+/// An operator's timeout. It is long because a leader transfer takes time.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often an operator looks whether what was asked for has come about.
+/// How often an operator polls for the effect of a request.
 pub const LOOK: Duration = Duration::from_millis(500);
 
-/// What a client knows of one visit in the end.
+/// The result of one call to one node.
 pub struct Visited<T> {
-    /// Which node was asked.
+    /// The node that was called.
     pub node: NodeId,
-    /// When the node had the request; none when it never did.
+    /// When the node received the request, if it did.
     pub received: Option<Moment>,
-    /// When the node handed its answer over.
+    /// When the node sent its response, if it did.
     pub handed: Option<Moment>,
-    /// The answer; none when it was lost, late, or the node died over it.
+    /// The response. `None` if it was lost or late, or if the node crashed first.
     pub answer: Option<Result<T, Error>>,
-    /// Whether the node served, also when the answer was lost on its way.
+    /// True if the node returned success, even if the response was then lost.
     pub served: bool,
 }
 
-/// Asks a node something, through the service that every door leads to.
+/// One call to a node, through the service that all APIs share.
 pub struct Errand<'a> {
     /// The cluster.
     pub cluster: &'a Arc<TestCluster>,
-    /// Who asks.
+    /// The caller.
     pub guest: &'a Guest,
-    /// What is asked.
+    /// The operation, as it is authorized and audited.
     pub operation: Operation,
-    /// Longest wait.
+    /// How long the caller waits for the response.
     pub patience: Duration,
-    /// The dice of whoever asks.
+    /// The caller's generator. It decides latency and lost responses.
     pub dice: &'a Dice,
 }
 
 impl<'a> Errand<'a> {
-    /// An operator's.
+    /// A call by the root operator.
     pub fn of_root(scene: &'a Scene, operation: Operation, dice: &'a Dice) -> Errand<'a> {
         Errand { cluster: &scene.cluster, guest: &scene.root, operation, patience: PATIENCE, dice }
     }
 }
 
 impl Errand<'_> {
-    /// Goes to `node` and does `req` there.
+    /// Runs `handler` on `node`.
     pub async fn run<T, F>(&self, node: NodeId, req: F) -> Visited<T>
     where
         T: Send + 'static,
@@ -75,7 +75,7 @@ impl Errand<'_> {
         self.run_items(node, req, |_| Vec::new()).await
     }
 
-    /// As [`Errand::run`], for an answer that has items: what `items` says came of each is to be in a page.
+    /// Like [`ApiCall::run`], for a batch. `item_outcomes` lists the outcomes that the audit log must contain.
     pub async fn run_items<T, F>(&self, node: NodeId, req: F, items: ItemsOf<T>) -> Visited<T>
     where
         T: Send + 'static,
@@ -98,7 +98,7 @@ impl Errand<'_> {
                 Visited { handed: Some(handed), answer, served, ..nothing }
             }
             Ok(Err(_)) => nothing,
-            // A caller who leaves cancels: the node drops the request.
+            // The caller timed out and cancels, so the node drops the request.
             Err(_) => {
                 visiting.abort();
                 nothing
@@ -106,8 +106,8 @@ impl Errand<'_> {
         }
     }
 
-    /// Opens a stream at `node`. On the node, `look` sees what it answers an item with, the moment it is handed over. None
-    /// when nobody is there.
+    /// Opens a pipeline stream to `node`. `on_response` runs on the node for each successful item, at the moment the
+    /// response is sent. Returns `None` if the node is down.
     pub async fn open<L>(&self, node: NodeId, look: L) -> Option<Line>
     where
         L: Fn(&Life, u64, &PipelineDone) + Send + 'static,
@@ -121,8 +121,8 @@ impl Errand<'_> {
         Some(Line { asks, answers, serving })
     }
 
-    /// Opens a stream of chunks at `node`. On the node, `look` sees the header of one that is sealed, when it is begun. None
-    /// when nobody is there.
+    /// Opens a chunk stream to `node`. If it encrypts, `on_header` runs on the node when the stream starts. Returns
+    /// `None` if the node is down.
     pub async fn open_chunks<L>(&self, node: NodeId, req: ChunkRequest, look: L) -> Option<ChunkLine>
     where
         L: Fn(&Life, &StreamHeader) + Send + 'static,
@@ -136,13 +136,13 @@ impl Errand<'_> {
         Some(ChunkLine { pieces, heard, serving })
     }
 
-    /// How long something takes on its way to a node, or back.
+    /// A random one-way latency between client and node.
     pub fn hop(&self) -> Duration {
         Duration::from_micros(self.dice.roll(100..3_000))
     }
 }
 
-/// What came of each item of an answer, and as which call it is written down.
+/// Returns, for each item of a batch response, the operation that it is audited as, and its outcome.
 type ItemsOf<T> = fn(&T) -> Vec<(Operation, OutcomeWord)>;
 
 async fn ctx<T, F>(
@@ -163,7 +163,9 @@ where
         Err(why) => Err(why),
     };
     if let Err(Error::Internal(cause)) = &answer {
-        cluster.board.broke(Invariant::Sound, format!("node {} answers {operation:?} with: {cause}", life.id));
+        cluster
+            .board
+            .broke(Invariant::Sound, format!("node {} fails {operation:?} with an internal error: {cause}", life.id));
     }
     let answer = paged(&cluster, &life, &guest, (operation, next), ctx.close(answer).await);
     if let Ok(answer) = &answer {
@@ -172,8 +174,9 @@ where
     (cluster.trace.moment(), answer)
 }
 
-/// No page, no answer: looked at the moment an answer is handed over. `asked`: as which call, and the number of the page
-/// that came next then. Sealing is never refused for it, and a book that cannot be written refuses everything else.
+/// Checks, at the moment a response is sent, that the audit log has its record. `call` holds the operation, and the
+/// number of the next audit record when the call began. If the audit log cannot be written, sealing succeeds without a
+/// record, and all other calls are refused.
 fn paged<T>(
     cluster: &TestCluster,
     life: &Life,
@@ -189,21 +192,26 @@ fn paged<T>(
         return answer;
     }
     cluster.board.expect(Invariant::Audit, says_the_same(&answer, written), || {
-        format!("node {} answers {operation:?} with {}, and its page says {written}", life.id, OutcomeWord::of(&answer))
+        format!(
+            "node {} answers {operation:?} with {}, but its audit record says {written}",
+            life.id,
+            OutcomeWord::of(&answer)
+        )
     });
     cluster.audit.answered(&handed(cluster, life, guest, operation, written), &life.node.audit_records_from(next));
     answer
 }
 
-/// Whether the caller hears what the page says. An answer that was overtaken after its page was written, by its age or by
-/// a seal, is not handed over, and the caller hears why.
+/// True if the response matches its audit record. A response that grew too old after its record was written, or whose
+/// node was sealed since, is replaced by an error. That counts as a match.
 fn says_the_same<T>(answer: &Result<T, Error>, written: OutcomeWord) -> bool {
     let overtaken =
         matches!(answer, Err(Error::Unavailable(UnavailableReason::Overloaded | UnavailableReason::Sealed)));
     overtaken || OutcomeWord::of(answer) == written
 }
 
-/// No item without a page: items that are alike may share one, which counts them.
+/// Checks that every item has an audit record. Items with the same operation and outcome may share one record, which
+/// counts them.
 fn items_paged(cluster: &TestCluster, life: &Life, guest: &Guest, next: u64, items: &[(Operation, OutcomeWord)]) {
     let pages = life.node.audit_records_from(next);
     for (nth, (operation, outcome)) in items.iter().enumerate() {

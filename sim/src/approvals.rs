@@ -1,5 +1,6 @@
-//! Calls that wait for custodians: an administrator who asks to allow what was denied, again and again, and custodians who
-//! approve it, some of them in another's name. Nothing comes about before enough have approved.
+//! Workload for calls that need the custodians' approval. An administrator repeatedly asks to allow a denied
+//! certificate. Custodians approve the call, some with the signature of another. The call must not execute before
+//! enough have approved.
 
 use crate::api::Errand;
 use crate::dice::Dice;
@@ -14,12 +15,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Custodians who have to approve.
+/// How many custodians must approve.
 const APPROVALS: u8 = 2;
-/// How often a call is made before its caller gives up.
+/// How often the caller tries before it gives up.
 const TRIES_MAX: usize = 40;
 
-/// A few calls in most runs.
+/// Makes a few calls that need approval, in most runs.
 pub async fn wait_for_leave(scene: Arc<Scene>) {
     let dice = scene.dice("approvals");
     let wanted = dice.roll(0..5);
@@ -40,17 +41,18 @@ pub async fn wait_for_leave(scene: Arc<Scene>) {
     }
 }
 
-/// Has whoever allows a certificate again wait. Whether that was acknowledged before the end.
+/// Makes `AllowCertificate` require approvals. Returns true if that was acknowledged before the load ended.
 async fn has_calls_wait(scene: &Arc<Scene>, dice: &Dice) -> bool {
     while !scene.is_over() {
         tokio::time::sleep(Duration::from_millis(dice.roll(1_000..20_000))).await;
-        let policy = ApprovalPolicy::new(APPROVALS, vec![Operation::AllowCertificate]).expect("a call that can wait");
+        let policy = ApprovalPolicy::new(APPROVALS, vec![Operation::AllowCertificate])
+            .expect("the operation supports approvals");
         let sets = Errand::of_root(scene, Operation::SetApprovalPolicy, dice);
         let sets = sets.run(node(scene, dice), |life, ctx| {
             Box::pin(async move { life.node.service().set_approval_policy(ctx, (policy, None)).await })
         });
         if let Some(Ok(_)) = sets.await.answer {
-            scene.trace.tell(0, "calls wait for approvals");
+            scene.trace.tell(0, "approval policy set");
             return true;
         }
     }
@@ -61,7 +63,7 @@ fn node(scene: &Scene, dice: &Dice) -> NodeId {
     *dice.pick(&scene.cluster.all()).expect("a cluster has nodes")
 }
 
-/// Every custodian approves what waits of that kind, as far as they come.
+/// Has every custodian try to approve all pending calls of `operation`.
 pub async fn all_approve(scene: &Arc<Scene>, dice: &Dice, operation: Operation) {
     for custodian in &scene.custodians {
         let errand = |does| Errand { guest: &custodian.guest, ..Errand::of_root(scene, does, dice) };
@@ -78,7 +80,7 @@ pub async fn all_approve(scene: &Arc<Scene>, dice: &Dice, operation: Operation) 
     }
 }
 
-/// Calls of that kind that wait or were carried out, as a node lists them; none where it does not.
+/// The pending and executed calls of `operation`, as a random node lists them. Empty if the listing fails.
 async fn filed(scene: &Arc<Scene>, dice: &Dice, lists: Errand<'_>, operation: Operation) -> Vec<ApprovalRecord> {
     let listed = lists.run(node(scene, dice), |life, ctx| {
         Box::pin(async move { life.node.service().list_approvals(ctx, None).await })
@@ -88,7 +90,7 @@ async fn filed(scene: &Arc<Scene>, dice: &Dice, lists: Errand<'_>, operation: Op
     all.filter(|one| one.petition.operation == operation).collect()
 }
 
-/// Looks whether calls of that kind, which always wait, were carried out with as many approvals as open the cluster.
+/// Checks that each executed call of `operation`, which always needs approval, was approved by a quorum of custodians.
 pub async fn was_approved(scene: &Arc<Scene>, dice: &Dice, operation: Operation) {
     let lists = Errand::of_root(scene, Operation::ListApprovals, dice);
     let found = filed(scene, dice, lists, operation).await;
@@ -96,12 +98,12 @@ pub async fn was_approved(scene: &Arc<Scene>, dice: &Dice, operation: Operation)
     for one in found.iter().filter(|one| one.done.is_some()) {
         let by = one.approvals.len();
         scene.board.expect(Invariant::Approved, by >= wanted, || {
-            format!("{} was carried out that {by} have approved, and {wanted} must", operation.word())
+            format!("{} was executed with {by} approvals, but needs {wanted}", operation.word())
         });
     }
 }
 
-/// One call.
+/// One `AllowCertificate` call that needs approval.
 struct Call<'a> {
     scene: &'a Arc<Scene>,
     dice: &'a Dice,
@@ -110,7 +112,7 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Denies a certificate, which never waits. Whether that was acknowledged before the end.
+    /// Denies the certificate, which needs no approval. Returns true if that was acknowledged before the load ended.
     async fn has_something_denied(&self) -> bool {
         while !self.scene.is_over() {
             let key = self.key;
@@ -126,14 +128,14 @@ impl Call<'_> {
         false
     }
 
-    /// Makes it until it is done, while custodians look at it now and then.
+    /// Repeats the call until it executes. Between attempts, a custodian may approve it.
     async fn is_made(&self) {
         let mut approved = BTreeSet::new();
         for _ in 0..TRIES_MAX {
             if self.scene.is_over() {
                 return;
             }
-            // Asked for once more, and not a repetition of what was asked.
+            // A fresh request id makes this a new request, not a retry.
             let (key, asked) = (self.key, IdempotencyKey { id: RequestId(self.dice.bytes()), ..self.asked.clone() });
             let allows = Errand::of_root(self.scene, Operation::AllowCertificate, self.dice);
             let allows = allows.run(node(self.scene, self.dice), move |life, ctx| {
@@ -146,11 +148,11 @@ impl Call<'_> {
                 let by = approved.len();
                 self.scene
                     .board
-                    .expect(Invariant::Approved, good, || format!("a call was carried out that {by} have approved"));
+                    .expect(Invariant::Approved, good, || format!("a call was executed with only {by} approvals"));
             }
             if let Some(Ok(_)) = visited.answer {
                 self.scene.count(|tally| tally.approved += 1);
-                return self.scene.trace.tell(0, "a call was carried out that custodians have approved");
+                return self.scene.trace.tell(0, "an approved call was executed");
             }
             tokio::time::sleep(Duration::from_millis(self.dice.roll(200..8_000))).await;
             if self.dice.once_in(2) {
@@ -159,7 +161,7 @@ impl Call<'_> {
         }
     }
 
-    /// By one custodian, who approves it; in one of four cases under the name of another.
+    /// A random custodian approves the call. One time in four, the approval carries the signature of another custodian.
     async fn is_looked_at(&self, approved: &mut BTreeSet<usize>) {
         let custodians = &self.scene.custodians;
         let holder = self.dice.roll(0..custodians.len() as u64) as usize;
@@ -170,7 +172,7 @@ impl Call<'_> {
         let signer = if true_one { holder } else { (holder + 1) % custodians.len() };
         let signature = sign(&custodians[signer].signing, &petition.signed_bytes());
         if true_one {
-            // From now on it may count, also when its answer is lost.
+            // From here on the approval may count, even if the response is lost.
             approved.insert(holder);
         }
         let req = ApproveRequestRequest { id: petition.number(), signature };
@@ -180,11 +182,11 @@ impl Call<'_> {
         });
         let served = approves.await.served;
         if !true_one && served {
-            self.scene.board.broke(Invariant::Approved, "somebody has approved a call in another's name".into());
+            self.scene.board.broke(Invariant::Approved, "an approval signed by another custodian was accepted".into());
         }
     }
 
-    /// The call as a custodian sees it.
+    /// Finds this call in the list of approvals.
     async fn found(&self, errand: &Errand<'_>) -> Option<PendingApproval> {
         let listed = errand.run(node(self.scene, self.dice), |life, ctx| {
             Box::pin(async move { life.node.service().list_approvals(ctx, None).await })

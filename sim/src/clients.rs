@@ -1,5 +1,5 @@
-//! Programs that use keys, and an administrator who takes rights away and gives them back. Each writes down what it asked
-//! and what it saw.
+//! The main workload: clients that use keys, and an administrator who revokes and restores their rights. Each records
+//! its requests and their outcomes in the history.
 
 mod chunks;
 mod many;
@@ -28,35 +28,36 @@ use claviger_server::service::{
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a call is tried under one request id.
+/// Most attempts of one change.
 const ATTEMPTS_MAX: usize = 6;
-/// How often a client asks many things at once, among its other work.
+/// After one operation in this many, a client also sends a re-encryption, a batch or a pipeline.
 const MANY_ONCE_IN: u64 = 10;
-/// How often a client has a stream of chunks sealed or opened, among its other work.
+/// After one operation in this many, a client also encrypts or decrypts a chunk stream.
 const CHUNKS_ONCE_IN: u64 = 20;
 
-/// One client.
+/// A simulated program that uses keys.
 pub struct Client {
     scene: Arc<Scene>,
     number: u64,
     dice: Dice,
-    /// Of their own: they move nothing else.
+    /// Generates plaintexts. It is separate so that they do not shift other random choices.
     plaintexts: Dice,
-    /// For what it asks beside its other work: batches and streams.
+    /// For re-encryptions, batches and pipelines.
     many: Dice,
-    /// For streams of chunks.
+    /// For chunk streams.
     chunks: Dice,
-    /// The highest revision that any answer carried.
+    /// The highest revision in any response so far.
     revision: u64,
-    /// Keys that this client has stopped, and means to start again.
+    /// Keys that this client has disabled and will enable again.
     stopped: Vec<u64>,
 }
 
-/// What a change was answered.
+/// The response to a change: the key, and the revision.
 type Changed = (KeyRecord, u64);
 
 impl Client {
-    /// The client of that number. `purpose` tells one life of it from the next.
+    /// Creates client `number`. `purpose` is part of the seed of its generators, so each instance of a client draws
+    /// other values.
     pub fn new(scene: &Arc<Scene>, number: u64, purpose: &str) -> Client {
         let dice = scene.dice(&format!("client {number}, {purpose}"));
         let plaintexts = scene.dice(&format!("plaintexts of client {number}, {purpose}"));
@@ -65,7 +66,7 @@ impl Client {
         Client { scene: scene.clone(), number, dice, plaintexts, many, chunks, revision: 0, stopped: Vec::new() }
     }
 
-    /// Works until the run is over.
+    /// Runs random operations until the load ends.
     pub async fn work(mut self) {
         while !self.scene.is_over() {
             tokio::time::sleep(Duration::from_millis(self.dice.roll(0..self.scene.plan.pause_ms))).await;
@@ -81,7 +82,7 @@ impl Client {
         }
     }
 
-    /// Does something; and after a change often looks at once, elsewhere, whether it is there.
+    /// Runs one operation. If the revision advanced, it often reads the key right away, on a random node.
     async fn operate(&mut self, key: u64) {
         let revision = self.revision;
         self.begin(key).await;
@@ -141,7 +142,7 @@ impl Client {
         if self.dice.once_in(8) { self.dice.roll(1..2_000) as u32 } else { 0 }
     }
 
-    /// A change, under a request id or without: without one it is not tried again once its outcome is unknown.
+    /// Changes a key, with or without a request id. Without one, it does not retry after an unknown outcome.
     pub async fn change(&mut self, key: u64, req: Ask) -> Seen {
         let began = self.scene.trace.moment();
         let request: RequestStamp = (!self.dice.once_in(3))
@@ -179,7 +180,7 @@ impl Client {
             Ask::Disable => Operation::DisableKey,
             Ask::Enable => Operation::EnableKey,
             Ask::Relabel { .. } => Operation::UpdateKey,
-            Ask::Get | Ask::Encrypt { .. } | Ask::Decrypt { .. } => unreachable!("these change nothing"),
+            Ask::Get | Ask::Encrypt { .. } | Ask::Decrypt { .. } => unreachable!("not a change"),
         };
         let errand = self.errand(&self.scene.root, operation);
         let visited =
@@ -204,7 +205,7 @@ impl Client {
         self.finish(key, Ask::Get, began, seen, (revision, read), attempts);
     }
 
-    /// Writes a call down that changes nothing.
+    /// Records a call that changes nothing in the history.
     fn finish(
         &mut self,
         key: u64,
@@ -236,7 +237,8 @@ impl Client {
         self.was_asked(visited, visited.handed, stale_ms);
     }
 
-    /// That a change has happened may be told when the node is sealed meanwhile: it is made, and gives nothing away.
+    /// A node that was sealed during a change may still acknowledge it: the change has happened, and the response
+    /// reveals no secret.
     fn asked_to_change<T>(&self, visited: &Visited<T>) {
         self.was_asked(visited, None, 0);
     }
@@ -267,16 +269,17 @@ impl Client {
         self.finish(key, Ask::Encrypt { stale_ms }, began, seen, (revision, read), attempts);
     }
 
-    /// Keeps a ciphertext that it was given. What that says, and the revision that came with it.
+    /// Stores a ciphertext for later decryption. Returns the outcome that its header shows, and the response's
+    /// revision.
     fn keep(&self, kept: Kept) -> (Seen, u64) {
-        let header = *Ciphertext::parse(&kept.ciphertext).expect("looked at when it was made").header();
+        let header = *Ciphertext::parse(&kept.ciphertext).expect("parsed once before").header();
         let (version, revision) = (kept.version, kept.revision);
         self.scene.invariants.clear.look("a ciphertext", &kept.ciphertext);
         self.scene.invariants.ciphertexts.keep(kept);
         (Seen::Encrypted { id: header.key, version, material: header.material }, revision)
     }
 
-    /// Bytes that occur nowhere else, to be found wherever they stand in the clear.
+    /// Unique random bytes. The secret-leak checker reports them wherever they appear unencrypted.
     fn plaintext(&self, dice: &Dice) -> Vec<u8> {
         let width = dice.spread(1, 300) as usize;
         let blocks = std::iter::repeat_with(|| self.plaintexts.bytes::<32>()).flatten();
@@ -292,7 +295,7 @@ impl Client {
         self.decrypt_at(node, kept, stale_ms, elsewhere).await;
     }
 
-    /// Decrypts one at a node, in its own context or in another.
+    /// Decrypts a stored ciphertext on `node`, with the right context or a wrong one.
     pub async fn decrypt_at(&mut self, node: NodeId, kept: Kept, stale_ms: u32, elsewhere: bool) -> Seen {
         let (key, began, read) = (kept.key, self.scene.trace.moment(), self.read_ask(stale_ms));
         let name = self.scene.keys[key as usize].clone();
@@ -322,7 +325,7 @@ impl Client {
         let ciphertexts = &self.scene.invariants.ciphertexts;
         match &answer {
             Some(answer) if elsewhere => ciphertexts.opened_elsewhere(node, &kept, answer),
-            // A stale reading may not know the version yet.
+            // A stale read may not see the key version yet.
             Some(answer) if stale_ms == 0 || answer.is_ok() => ciphertexts.opened(node, &kept, answer),
             Some(_) | None => {}
         }
@@ -337,7 +340,7 @@ impl Client {
     }
 }
 
-/// One encryption, as it happens on a node.
+/// The part of an encrypt call that runs on the node.
 struct Encryption {
     scene: Arc<Scene>,
     key: u64,
@@ -362,12 +365,17 @@ impl Encryption {
     }
 }
 
-/// Tells the promises of a ciphertext, on the node that made it, the moment it did.
+/// Checks the nonce and key version of a new ciphertext. Runs on the node that created it, right after the encryption.
 fn made(scene: &Scene, life: &Life, key: u64, ciphertext: &[u8]) {
-    made_with(scene, life, key, Ciphertext::parse(ciphertext).expect("a ciphertext of ours has its form").header());
+    made_with(
+        scene,
+        life,
+        key,
+        Ciphertext::parse(ciphertext).expect("a node returns a well-formed ciphertext").header(),
+    );
 }
 
-/// As [`made`], of a ciphertext with this header.
+/// Like [`check_new_ciphertext`], given only the header.
 fn made_with(scene: &Scene, life: &Life, key: u64, header: &CiphertextHeader) {
     scene.invariants.nonces.ciphertext(header);
     if let Some(eye) = scene.eye.get() {
@@ -404,7 +412,7 @@ async fn make_change(
             let req = UpdateRequest { name, change: UpdateKeyRequest { labels, ..Default::default() }, request };
             service.update_key(ctx, req).await
         }
-        Ask::Get | Ask::Encrypt { .. } | Ask::Decrypt { .. } => unreachable!("these change nothing"),
+        Ask::Get | Ask::Encrypt { .. } | Ask::Decrypt { .. } => unreachable!("not a change"),
     }
 }
 
@@ -421,7 +429,7 @@ fn attempt<T>(visited: &Visited<T>) -> Option<Attempt> {
     Some(Attempt { node: visited.node, received, handed: visited.handed, served: visited.served })
 }
 
-/// What a client knows of a call about a key's metadata.
+/// The outcome and revision of a call that reads or changes a key's metadata.
 fn told(visited: Visited<Changed>) -> (Seen, u64) {
     match visited.answer {
         Some(Ok((key, revision))) => (Seen::Key(Box::new(key)), revision),
@@ -431,14 +439,14 @@ fn told(visited: Visited<Changed>) -> (Seen, u64) {
     }
 }
 
-/// What a refusal says of what happened.
+/// Classifies an error by what it tells the client about the operation.
 fn refused(why: &Error) -> Seen {
     match why {
         Error::InvalidRequest(InvalidRequest::Disabled) => Seen::Disabled,
         Error::InvalidRequest(InvalidRequest::NotFound) => Seen::NotFound,
         Error::InvalidRequest(InvalidRequest::AlreadyExists) => Seen::Exists,
         Error::Denied => Seen::Denied,
-        // Surely not done, says the service.
+        // The service guarantees that these had no effect.
         Error::Unavailable(
             UnavailableReason::Sealed | UnavailableReason::NoQuorum | UnavailableReason::NotInitialized,
         ) => Seen::NotDone,
@@ -447,7 +455,7 @@ fn refused(why: &Error) -> Seen {
     }
 }
 
-/// Takes a client's rights away now and then, and gives them back.
+/// Repeatedly revokes the rights of a random client, and restores them.
 pub async fn change_rights(scene: Arc<Scene>) {
     let dice = scene.dice("rights");
     while !scene.is_over() {
@@ -461,7 +469,7 @@ pub async fn change_rights(scene: Arc<Scene>) {
     }
 }
 
-/// One try. Whether it was acknowledged.
+/// Makes one attempt to grant or revoke a client's rights. Returns true if it was acknowledged.
 async fn set_rights(scene: &Arc<Scene>, client: u64, granted: bool, dice: &Dice) -> bool {
     let began = scene.trace.moment();
     let who = scene.clients[client as usize].identity.clone();
@@ -493,7 +501,9 @@ async fn set_rights(scene: &Arc<Scene>, client: u64, granted: bool, dice: &Dice)
     if !sure {
         let left = scene.trace.moment();
         let ended = done.then_some(left);
-        scene.trace.tell(100 + client, &format!("rights {granted}: {}", if done { "done" } else { "unknown" }));
+        scene
+            .trace
+            .tell(100 + client, &format!("set rights to granted={granted}: {}", if done { "done" } else { "unknown" }));
         for key in scene.keys_of(client) {
             scene.changed_rights(RightsChange { client, key, granted, began, ended, left });
         }

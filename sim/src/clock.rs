@@ -1,4 +1,4 @@
-//! Clocks that are wrong: each stands off by something, runs fast or slow, and may be set.
+//! Simulated clocks: each has an offset, runs fast or slow, and can jump.
 
 use claviger_core::time::UnixMs;
 use claviger_env::clock::Clock;
@@ -6,20 +6,20 @@ use claviger_env::runtime;
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// A node's clock. Its rate is that of the node's context.
+/// A node's clock. It drifts at the rate of the node's runtime context.
 pub struct SkewedClock {
-    /// What the calendar shows when the stopwatch shows nothing, in milliseconds: before 1970 too, after a jump back.
+    /// The wall-clock time at `start`, in Unix milliseconds. It can be negative after a backward jump.
     calendar_ms: Mutex<i64>,
     start: runtime::Instant,
 }
 
 impl SkewedClock {
-    /// A clock that shows `now`. Must be made inside the node's context.
+    /// A clock that reads `now`. Call this inside the node's runtime context.
     pub fn new(now: UnixMs) -> Self {
         SkewedClock { calendar_ms: Mutex::new(0_i64.saturating_add_unsigned(now.0)), start: runtime::now() }
     }
 
-    /// Sets the calendar forward, or back. It shows nothing earlier than 1970, but remembers where it is.
+    /// Moves the wall clock forward or back. Readings stop at 1970, but the offset is kept in full.
     pub fn jump_ms(&self, ms: i64) {
         let mut calendar = self.calendar_ms.lock();
         *calendar = calendar.saturating_add(ms);

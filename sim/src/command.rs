@@ -1,6 +1,6 @@
-//! The command line: which seeds, how long, what is planted; and what is printed of it.
-#![allow(clippy::disallowed_methods, reason = "around the runs, not in them: the wall clock is what is asked for")]
-#![allow(clippy::print_stdout, reason = "a command line tool speaks on standard output")]
+//! The simulator's command line: its options, and what it prints.
+#![allow(clippy::disallowed_methods, reason = "this code is outside the simulation, and needs real time")]
+#![allow(clippy::print_stdout, reason = "a command line tool prints to standard output")]
 
 use crate::dice::number_of;
 use crate::report;
@@ -21,52 +21,52 @@ pub struct Asked {
     /// Run this seed alone, and print its trace hash
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
-    /// Leave these faults of the seed's plan out (numbers as the story tells them)
+    /// Leave out these faults of the seed's plan (numbered as in the failure report)
     #[arg(long, value_name = "N,N...", value_delimiter = ',', requires = "seed")]
     pub without: Vec<usize>,
-    /// End load and faults after so many simulated seconds
+    /// End load and faults after this many simulated seconds
     #[arg(long, value_name = "S", requires = "seed")]
     pub until: Option<u64>,
     /// Write every line of the trace to this file
     #[arg(long, value_name = "FILE", requires = "seed")]
     pub trace: Option<PathBuf>,
-    /// Run fresh seeds for so many minutes, and on until enough have counted
+    /// Run fresh seeds for this many minutes, and longer until enough have qualified
     #[arg(long, value_name = "M", default_value_t = 8.0)]
     pub minutes: f64,
-    /// Seeds that must count: long, busy and troubled enough
+    /// Seeds that must qualify, by having enough simulated time, calls and faults
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub at_least: u64,
-    /// What fresh seeds are derived from, as the commit's hash: the same again is the same run
+    /// Text that fresh seeds are derived from, such as the commit hash: the same text gives the same seeds
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub from: String,
-    /// Threads, each with a seed of its own at a time
+    /// Threads; each runs one seed at a time
     #[arg(long, value_name = "N", default_value_t = 2)]
     pub jobs: usize,
-    /// A file of seeds that are run first, one a line
+    /// A file of seeds to run first, one per line
     #[arg(long, value_name = "FILE")]
     pub seeds: Option<PathBuf>,
-    /// Run so many of the seeds twice and compare the traces
+    /// Run this many of the seeds twice and compare the traces
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub twice: u64,
     /// Plant this bug
     #[arg(long, value_name = "NAME", value_parser = mutant)]
     pub mutant: Option<Mutant>,
-    /// Look for every planted bug, or for those named, and say by which seed and promise it was caught
+    /// Search for every planted bug, or for those named, and print which seed and invariant caught it
     #[arg(long, value_name = "NAME,NAME...", num_args = 0.., value_delimiter = ',', value_parser = mutant)]
     pub mutants: Option<Vec<Mutant>>,
-    /// Only so many of the planted bugs, which change with --from
+    /// Search for only this many of the planted bugs, chosen by --from
     #[arg(long, value_name = "N", requires = "mutants")]
     pub some: Option<usize>,
-    /// Seeds that a planted bug is looked for with, at most
+    /// Most seeds to try for each planted bug
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub within: u64,
-    /// Say that a promise is broken whatever happens: must fail
+    /// Report a fake violation, to test that the simulator can fail
     #[arg(long)]
     pub canary: bool,
-    /// Print simulated seconds per second of processor time over so many seeds
+    /// Print simulated seconds per second of processor time over this many seeds
     #[arg(long, value_name = "N")]
     pub bench: Option<u64>,
-    /// Report a violation as it is, without looking for a smaller one
+    /// Report a violation as it is, without shrinking the run
     #[arg(long)]
     pub no_shrink: bool,
 }
@@ -79,7 +79,7 @@ fn mutant(word: &str) -> Result<Mutant, String> {
     })
 }
 
-/// Does what was asked. 1 when a promise was broken, or what was asked could not be done.
+/// Runs the command. The exit code is 1 if an invariant was violated or the command failed.
 pub fn obey(asked: &Asked) -> ExitCode {
     note_panics();
     let good = match (&asked.mutants, asked.bench, asked.seed) {
@@ -91,12 +91,12 @@ pub fn obey(asked: &Asked) -> ExitCode {
     if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The planted bugs that are looked for: those named, or all, or some of all.
+/// The planted bugs to search for: the named ones or all, cut down to `--some`.
 fn wanted(named: &[Mutant], asked: &Asked) -> Vec<Mutant> {
     let all = if named.is_empty() { Mutant::ALL } else { named };
     let Some(some) = asked.some else { return all.to_vec() };
     let first = (number_of(0, &asked.from) % all.len() as u64) as usize;
-    // Far from each other in the list: neighbours are alike.
+    // Take bugs that are far apart in the list, because neighbours are similar.
     all.iter().cycle().skip(first).step_by(all.len() / 2 + 1).take(some).copied().collect()
 }
 
@@ -120,7 +120,7 @@ fn one(asked: &Asked, seed: u64) -> bool {
     false
 }
 
-/// Tells a violation, after looking for the smallest run that shows it.
+/// Shrinks a failing run, and prints its failure report.
 fn tell(asked: &Asked, wish: &Wish, report: &Report) {
     let (wish, report) =
         if asked.no_shrink || wish.canary { (wish.clone(), report.clone()) } else { shrunk(wish, report) };
@@ -160,20 +160,22 @@ fn many(asked: &Asked) -> bool {
     }
     if outcome.broken.is_none() {
         for silent in outcome.unchecked() {
-            println!("the promise `{silent}` was never checked on a case that could have failed");
+            println!("invariant `{silent}` was never checked on a case that could have failed");
             good = false;
         }
         if outcome.revocations.contains(&0) {
-            println!("one of the three ways of a revocation was never checked: {:?}", outcome.revocations);
+            println!("one of the three kinds of revocation check never ran: {:?}", outcome.revocations);
             good = false;
         }
         if asked.at_least > 0 && (outcome.members.contains(&0) || outcome.custody.contains(&0) || outcome.of_five == 0)
         {
-            println!("nobody joined, voted or left, nothing of custody ever changed, or no run had five nodes");
+            println!(
+                "too little coverage: a kind of membership or custody change never happened, or no run had five nodes"
+            );
             good = false;
         }
         if outcome.counted < asked.at_least {
-            println!("only {} of {} seeds counted, {} are wanted", outcome.counted, outcome.seeds, asked.at_least);
+            println!("only {} of {} seeds qualified, {} are required", outcome.counted, outcome.seeds, asked.at_least);
             good = false;
         }
     }
@@ -185,10 +187,10 @@ fn many(asked: &Asked) -> bool {
 fn kept_seeds(file: &PathBuf) -> Result<Vec<u64>, String> {
     let text = std::fs::read_to_string(file).map_err(|e| e.to_string())?;
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-    lines.filter(|l| !l.is_empty()).map(|l| l.parse().map_err(|_| format!("{l:?} is no seed"))).collect()
+    lines.filter(|l| !l.is_empty()).map(|l| l.parse().map_err(|_| format!("{l:?} is not a seed"))).collect()
 }
 
-/// One thread, so that time spent is processor time as far as the machine gives it.
+/// Measures simulated seconds per second of processor time, on one thread.
 fn bench(seeds: u64) -> bool {
     let (mut simulated, start, cpu) = (Duration::ZERO, Instant::now(), processor_time());
     for seed in 1..=seeds {
@@ -204,7 +206,7 @@ fn bench(seeds: u64) -> bool {
     true
 }
 
-/// What this process has used so far: user and system time, in ticks of 10 ms (proc(5), fields 14 and 15).
+/// The user and system time of this process so far. The kernel counts in ticks of 10 ms (proc(5), fields 14 and 15).
 fn processor_time() -> Option<Duration> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let fields: Vec<&str> = stat.rsplit(')').next()?.split_whitespace().collect();
@@ -212,7 +214,7 @@ fn processor_time() -> Option<Duration> {
     Some(Duration::from_millis(ticks * 10))
 }
 
-/// The faults of a wish as the command line has them.
+/// Formats the skipped faults as the value of `--without`.
 pub fn without(wish: &Wish) -> String {
     let numbers: &BTreeSet<usize> = &wish.without;
     numbers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")

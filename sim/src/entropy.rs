@@ -1,4 +1,4 @@
-//! Randomness from a seed: the same each time, another for each node and each of its lives.
+//! Deterministic entropy. Each start of each node has its own seed.
 
 use claviger_core::mutation;
 use claviger_env::entropy::Entropy;
@@ -10,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 pub struct SeededEntropy(Mutex<ChaCha8Rng>);
 
 impl SeededEntropy {
-    /// The stream of that seed.
+    /// The stream for `seed`.
     pub fn new(seed: u64) -> Self {
         SeededEntropy(Mutex::new(ChaCha8Rng::seed_from_u64(seed)))
     }

@@ -1,4 +1,5 @@
-//! A day passes at once: the requests of the whole run expire, and must leave the state within one round.
+//! Advances cluster time by a day. All request ids of the run expire, and one cleanup round must remove them from the
+//! state.
 
 use crate::invariants::Invariant;
 use crate::scene::Scene;
@@ -7,10 +8,10 @@ use claviger_core::record::{Collection, Table, TenantTag, View};
 use claviger_core::txn::Outcome;
 use std::time::Duration;
 
-/// A node's pause between two rounds, and time for a round whose changes wait.
+/// A node's pause between two cleanup rounds, plus time for a round whose changes are delayed.
 const TWO_ROUNDS: Duration = Duration::from_secs(240);
 
-/// In a third of all runs, after everything else.
+/// Checks that expired requests are removed. Runs last, in a third of all runs.
 pub async fn let_a_day_pass(scene: &Scene) -> Option<()> {
     let life = scene.cluster.lives().into_iter().find(|life| life.node.is_open());
     let life = life.filter(|_| scene.dice("a day passes").once_in(3))?;

@@ -1,5 +1,5 @@
-//! The oracle's eye: it has every share, so it can read what the nodes keep sealed. It looks at records as a node shows
-//! them at one instant, and changes nothing.
+//! The test oracle. It holds every share, so it can decrypt the records that nodes store. It reads a node's view of the
+//! ledger at one instant, and changes nothing.
 
 use crate::test_cluster::TestCluster;
 use age::x25519;
@@ -26,7 +26,7 @@ use std::io::Read;
 use std::sync::Arc;
 use vsss_rs::Gf256;
 
-/// Opens the age file of a share, as its holder would.
+/// Decrypts a share's age file, as its custodian would.
 pub fn open_share(file: &str, age: &x25519::Identity) -> Option<Vec<u8>> {
     let file: ShareFile = file.parse().ok()?;
     let decryptor = age::Decryptor::new_buffered(age::armor::ArmoredReader::new(file.armor.as_bytes())).ok()?;
@@ -36,7 +36,8 @@ pub fn open_share(file: &str, age: &x25519::Identity) -> Option<Vec<u8>> {
     Some(payload)
 }
 
-/// What is at 0 of the polynomials through these points, whatever they are: the library, with nothing checked.
+/// Interpolates the shares' polynomials at 0. It calls the library directly, and does not check the threshold or the
+/// result.
 pub fn interpolate(payloads: &[Vec<u8>]) -> Option<[u8; 32]> {
     let point = |payload: &Vec<u8>| {
         let share = Share::from_payload(payload).ok()?;
@@ -46,7 +47,7 @@ pub fn interpolate(payloads: &[Vec<u8>]) -> Option<[u8; 32]> {
     Gf256::combine_bytes(&points).ok()?.try_into().ok()
 }
 
-/// The root key that a guess at the unsealing secret opens, if it opens one: with one of those HSMs, where it takes both.
+/// The root key, if `guess` is the unsealing secret. If unsealing also requires an HSM, it uses one of `hsms`.
 pub fn root_of(guess: &[u8; 32], view: &LedgerView, hsms: &[Arc<SoftHsm>]) -> Option<Root> {
     let head = header(view)?;
     let custodians = custodians(view)?;
@@ -67,42 +68,42 @@ pub fn root_of(guess: &[u8; 32], view: &LedgerView, hsms: &[Arc<SoftHsm>]) -> Op
     theirs.with(&by_hsm, &head.lineage, &head.root_commitment)
 }
 
-/// The newest header that a node shows.
+/// The latest cluster config in `view`.
 pub fn header(view: &LedgerView) -> Option<ClusterConfig> {
     view.head().map(|link| link.header.clone())
 }
 
-/// Who holds shares, as a node shows it.
+/// The custodians in `view`.
 pub fn custodians(view: &LedgerView) -> Option<Custodians> {
     Custodians::from_bytes(&view.record(&RecordKey::only(Table::Custodians))?.value).ok()
 }
 
-/// A secret, and how it is called.
+/// A secret, with a label for messages.
 pub type Named<S> = (String, S);
 /// Keys of one kind, by number.
 type Numbered = BTreeMap<u32, Secret32>;
 
-/// Reads sealed records.
+/// Decrypts the records that nodes store.
 pub struct Eye {
     cluster: Arc<TestCluster>,
-    /// That which the cluster was founded with.
+    /// The keyring that the cluster was initialized with.
     first: Arc<Ring>,
-    /// Each that it has come by since, by what a header calls it: a node that is behind shows an older one.
+    /// Every keyring opened so far, by its digest in the cluster config. A node that lags has an older one.
     rings: Mutex<BTreeMap<Digest, Arc<Ring>>>,
-    /// The cluster.
+    /// The cluster's lineage.
     pub lineage: Lineage,
-    /// What the shares come to, of each sharing: by what a header calls it.
+    /// The unsealing secret of each share set, by its digest in the cluster config.
     unsealing: Mutex<BTreeMap<Digest, [u8; 32]>>,
-    /// Of each key's record the newest version that was looked at, and how many of its materials were told of.
+    /// For each key record: the latest version seen, and how many of its materials were already returned.
     told: Mutex<BTreeMap<RecordKey, (Version, usize)>>,
     wrapping_keys: Mutex<WrappingKeys>,
 }
 
-/// What one root key opens.
+/// A root key, and the keyring that it opens.
 struct Ring {
     root: Root,
     keyring: Keyring,
-    /// What the keyring has no door for: its record, opened past it (docs/formats.md).
+    /// The secrets that `Keyring` does not expose, parsed directly from its record (docs/formats.md).
     secrets: Vec<Named<Secret32>>,
     epochs: Numbered,
 }
@@ -116,7 +117,7 @@ impl Ring {
     }
 }
 
-/// The keys that material is sealed under, opened once for each version of their record.
+/// The bucket keys, which encrypt key material. They are decrypted once for each version of their record.
 #[derive(Default)]
 struct WrappingKeys {
     version: Version,
@@ -124,7 +125,7 @@ struct WrappingKeys {
 }
 
 impl Eye {
-    /// An eye that has what the shares come to, and the root key that it opens.
+    /// Creates the oracle from the unsealing secret and the root key that it opens.
     pub fn new(cluster: Arc<TestCluster>, unsealing: [u8; 32], root: Root, view: &LedgerView) -> Option<Eye> {
         let ClusterConfig { lineage, custodians, .. } = header(view)?;
         let unsealing = Mutex::new(BTreeMap::from([(custodians, unsealing)]));
@@ -133,31 +134,32 @@ impl Eye {
         Some(Eye { cluster, first, rings, lineage, unsealing, told, wrapping_keys })
     }
 
-    /// Learns what new shares come to, before they open anything.
+    /// Adds the unsealing secret of a new share set. Call this before the new shares take effect.
     pub fn learns(&self, custodians: Digest, unsealing: [u8; 32]) {
         self.unsealing.lock().insert(custodians, unsealing);
     }
 
-    /// What opens the records of that view.
+    /// The keyring that decrypts the records of `view`.
     fn ring(&self, view: &LedgerView) -> Arc<Ring> {
         let Some(head) = header(view) else { return self.first.clone() };
         let open = || {
-            let unsealing = self.unsealing.lock().get(&head.custodians).copied().expect("no sharing comes unseen");
+            let unsealing =
+                self.unsealing.lock().get(&head.custodians).copied().expect("the oracle knows every share set");
             let root = root_of(&unsealing, view, &self.cluster.hsms());
             let ring = root.and_then(|root| Ring::open(root, &self.lineage, view));
-            Arc::new(ring.expect("the shares of the day open the root key"))
+            Arc::new(ring.expect("the current shares open the root key"))
         };
         self.rings.lock().entry(head.keyring).or_insert_with(open).clone()
     }
 
-    /// The root key, and every secret of the keyring, as they are at that view.
+    /// The root key and every secret of the keyring, as of `view`.
     pub fn watched(&self, view: &LedgerView) -> Vec<Named<Secret32>> {
         let ring = self.ring(view);
         let root = (format!("root key {}", ring.root.number()), copy(ring.root.key()));
         ring.secrets.iter().map(|(what, key)| (what.clone(), copy(key))).chain([root]).collect()
     }
 
-    /// How many barrier terms may seal records of that view.
+    /// The number of barrier terms in the keyring of `view`.
     pub fn terms(&self, view: &LedgerView) -> usize {
         self.ring(view).keyring.terms()
     }
@@ -167,25 +169,25 @@ impl Eye {
         view.record(&self.ring(view).keyring.audit_record_key(&txn.0)).is_some()
     }
 
-    /// A key as a node's records have it.
+    /// Decrypts the record of a key.
     pub fn key(&self, view: &LedgerView, name: &KeyName) -> Option<KeyRecord> {
         let ring = self.ring(view);
         let found = self.sealed_records(&ring).read::<KeyRecord>(view, &ring.keyring.key_record(name)).ok()?;
         found.map(|(record, _)| record)
     }
 
-    /// A batch signed with the transaction key that the cluster was founded with: what a node keeps that leaves.
+    /// Signs a batch with the cluster's first transaction key, which a removed node could have kept.
     pub fn sign(&self, batch: Batch) -> SignedBatch {
         self.first.keyring.sign_batch(batch)
     }
 
-    /// Every key that material is sealed under.
+    /// All bucket keys.
     pub fn bucket_secrets(&self, view: &LedgerView) -> Vec<Named<Secret32>> {
         let wrapping_keys = self.wrapping_keys(view);
         wrapping_keys.keys.iter().zip(0..).map(|(key, b)| (format!("bucket key {b}"), copy(key))).collect()
     }
 
-    /// The materials of a key that were not told of before; none in place of one that does not open.
+    /// The materials of a key that no earlier call returned. A material that does not decrypt is `None`.
     pub fn new_materials(&self, view: &LedgerView, name: &KeyName) -> Vec<Named<Option<SecretBytes>>> {
         let place = self.first.keyring.key_record(name);
         let version = view.version(&place);
@@ -205,7 +207,7 @@ impl Eye {
         SealedRecords { keyring: &ring.keyring, lineage: self.lineage }
     }
 
-    /// The key material of a version.
+    /// Decrypts the key material of a version.
     pub fn material(&self, view: &LedgerView, key: &KeyRecord, version: &KeyVersion) -> Option<SecretBytes> {
         let ring = self.ring(view);
         let place = ring.keyring.material_record(&key.id, version.number, &version.material);
@@ -243,11 +245,11 @@ impl Eye {
     }
 }
 
-/// The secrets of a keyring's record, and among them the epochs' keys by number.
+/// Decrypts a keyring record. Returns all its secrets, and separately the epoch keys by number.
 fn keyring_secrets(root: &Root, lineage: &Lineage, value: &[u8]) -> Option<(Vec<Named<Secret32>>, Numbered)> {
     let ctx = Ctx::new().fixed(&lineage.0).u32(root.number());
     let key = kdf::derive(root.key(), label::KEYRING_KEY, &ctx);
-    // format u16 and the root's number u32 stand in front, in the clear.
+    // The record starts with the format (u16) and the root key's number (u32), unencrypted.
     let plaintext = kdf::open(&key, label::KEYRING, &ctx, value.get(6..)?)?;
     let mut r = Reader::new(plaintext.expose());
     let (_, number) = (r.u16().ok()?, r.u32().ok()?);
@@ -263,7 +265,7 @@ fn keyring_secrets(root: &Root, lineage: &Lineage, value: &[u8]) -> Option<(Vec<
     Some((secrets, epochs))
 }
 
-/// Numbered keys of one kind.
+/// Reads a list of numbered keys.
 fn series(r: &mut Reader<'_>) -> Option<Numbered> {
     let count = r.u32().ok()?;
     (0..count).map(|_| Some((r.u32().ok()?, secret(r)?))).collect()
@@ -274,7 +276,7 @@ fn secret(r: &mut Reader<'_>) -> Option<Secret32> {
 }
 
 fn copy(key: &Secret32) -> Secret32 {
-    Secret32::copy_from(key.expose()).expect("as wide as it is")
+    Secret32::copy_from(key.expose()).expect("32 bytes")
 }
 
 #[cfg(test)]

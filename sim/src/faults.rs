@@ -1,4 +1,4 @@
-//! Lets the faults of the plan strike at their hours.
+//! Injects the planned faults at their scheduled times.
 
 mod snapshots;
 
@@ -18,17 +18,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Longest that a slow disk or a starved process is felt once it is over: what was under way then takes its time.
+/// How long a slow disk or a starved process can still have effects after the fault ends, while work in flight
+/// completes.
 pub const FELT_MAX: Duration = Duration::from_secs(15);
-/// How long what a node has heard of another may take to be on its disk.
+/// How long a node may take to persist what it has learned about another node.
 const STORED_WAIT: Duration = Duration::from_secs(10);
-/// Longest that whoever seals waits.
+/// The timeout of an operator's call during a fault.
 const SEAL_WAIT: Duration = Duration::from_secs(90);
 
-/// Strikes each at its hour; those with a number in `without` are left out.
+/// Injects each planned fault at its time, except those numbered in `skipped_faults`.
 pub async fn strike(scene: Arc<Scene>, without: BTreeSet<usize>) {
     let start = tokio::time::Instant::now();
-    // Faults end with whoever lets them strike.
+    // Aborting this task drops the set, which aborts all active faults.
     let mut blows = JoinSet::new();
     for fault in scene.plan.faults.clone().into_iter().filter(|fault| !without.contains(&fault.number)) {
         tokio::time::sleep_until(start + fault.at).await;
@@ -42,7 +43,7 @@ pub async fn strike(scene: Arc<Scene>, without: BTreeSet<usize>) {
     while blows.join_next().await.is_some() {}
 }
 
-/// The weather of a seed when nothing strikes.
+/// The network's behaviour in this run while no fault is active.
 pub fn usual_weather(scene: &Scene) -> Weather {
     let (plan, rare) = (&scene.plan, scene.plan.weather_once_in);
     Weather {
@@ -54,12 +55,12 @@ pub fn usual_weather(scene: &Scene) -> Weather {
     }
 }
 
-/// How long writes of a seed usually take.
+/// The disks' latency in this run while no fault is active.
 pub fn usual_disk(scene: &Scene) -> DiskWeather {
     DiskWeather { latency_us: 30..scene.plan.disk_us_max.max(100), stall_once_in: 100, stall_us_max: 60_000 }
 }
 
-/// One fault, as it happens.
+/// A fault that is being injected.
 struct Blow {
     scene: Arc<Scene>,
     fault: Fault,
@@ -102,7 +103,7 @@ impl Blow {
         }
     }
 
-    /// It has struck: it counts.
+    /// Counts the fault as injected.
     fn acts(&self) {
         self.scene.count(|tally| *tally.faults.entry(self.fault.kind).or_default() += 1);
     }
@@ -116,7 +117,7 @@ impl Blow {
         self.scene.cluster.leader().unwrap_or_else(|| self.someone())
     }
 
-    /// Some nodes, in any order, each once.
+    /// Up to `count` distinct nodes, in random order.
     fn some(&self, count: usize) -> Vec<NodeId> {
         let mut all = self.scene.cluster.all();
         self.dice.shuffle(&mut all);
@@ -130,7 +131,7 @@ impl Blow {
 
     fn majority(&self) -> Vec<NodeId> {
         let mut most = self.some(self.scene.cluster.counted().len() / 2 + 1);
-        // Half of the time the leader is among them.
+        // In half of all cases, make sure that the leader is included.
         if self.dice.once_in(2) && !most.contains(&self.leader()) {
             most[0] = self.leader();
         }
@@ -141,7 +142,7 @@ impl Blow {
         tokio::time::sleep(self.fault.lasts).await;
     }
 
-    /// Cuts some off from the others, both ways.
+    /// Partitions `isolated` from all other nodes, in both directions.
     async fn isolate(&self, few: Vec<NodeId>) {
         let all = self.scene.cluster.all();
         let pairs: Vec<_> = few
@@ -167,14 +168,14 @@ impl Blow {
         self.cut(pairs).await;
     }
 
-    /// Cuts these directions for a while. When two partitions overlap, the first to end mends both: the network is one.
+    /// Cuts these directed links for the fault's duration. If two partitions overlap, the first to end heals both.
     async fn cut(&self, pairs: Vec<(NodeId, NodeId)>) {
         self.acts();
         pairs.iter().for_each(|(a, b)| self.scene.cluster.hub.cut(*a, *b));
-        self.scene.trace.tell(0, &format!("cut: {pairs:?}"));
+        self.scene.trace.tell(0, &format!("links cut: {pairs:?}"));
         self.lasts().await;
         self.scene.cluster.hub.mend();
-        self.scene.trace.tell(0, "mended");
+        self.scene.trace.tell(0, "partitions healed");
     }
 
     async fn slow_link(&self) {
@@ -185,15 +186,16 @@ impl Blow {
         self.scene.cluster.hub.mend_slow();
     }
 
-    /// The leader, most often: another comes, and it does not hear of that from Raft.
+    /// Drops all Raft frames of one node, usually the leader. A new leader is then elected, and Raft does not tell the
+    /// old one.
     async fn mute_raft(&self) {
         self.acts();
         let node = if self.dice.once_in(4) { self.someone() } else { self.leader() };
-        self.scene.trace.tell(node.0, "Raft is mute");
+        self.scene.trace.tell(node.0, "its Raft frames are dropped");
         self.scene.cluster.hub.mute(node);
         self.lasts().await;
         self.scene.cluster.hub.unmute(&[node]);
-        self.scene.trace.tell(node.0, "Raft is heard again");
+        self.scene.trace.tell(node.0, "its Raft frames are delivered again");
     }
 
     async fn storm(&self) {
@@ -218,7 +220,7 @@ impl Blow {
             self.scene.cluster.crash(*node).await;
         }
         self.lasts().await;
-        // A leader keeps the entries that somebody lacks; one that takes over has let them go, and sends a snapshot.
+        // A leader keeps the entries that a follower lacks. A new leader has purged them, and must send a snapshot.
         if nodes.len() == 1 && self.dice.once_in(2) {
             self.hands_over().await;
         }
@@ -231,13 +233,13 @@ impl Blow {
             return;
         };
         self.acts();
-        self.scene.trace.tell(life.id.0, "is stopped");
+        self.scene.trace.tell(life.id.0, "paused");
         self.scene.invariants.audit.hinder(life.id);
         life.context.stop();
         self.lasts().await;
         life.context.go_on();
         self.relieve(life.id);
-        self.scene.trace.tell(life.id.0, "goes on");
+        self.scene.trace.tell(life.id.0, "resumed");
     }
 
     async fn starve(&self) {
@@ -255,7 +257,7 @@ impl Blow {
         self.acts();
         let ms = self.dice.spread(1_000, 900_000) as i64;
         let ms = if self.dice.once_in(2) { -ms } else { ms };
-        self.scene.trace.tell(life.id.0, &format!("its calendar jumps by {ms} ms"));
+        self.scene.trace.tell(life.id.0, &format!("its wall clock jumps by {ms} ms"));
         self.scene.invariants.lifecycle.clock_is_wrong(life.id);
         life.clock.jump_ms(ms);
     }
@@ -264,8 +266,9 @@ impl Blow {
         self.acts();
         let clocks: Vec<_> = self.scene.cluster.lives().into_iter().map(|life| life.clock).collect();
         let ms = self.dice.roll(200_000..900_000) as i64;
-        self.scene.trace.tell(0, &format!("all calendars leap by {ms} ms"));
-        // It counts as one wrong clock: nodes that see the leap keep the promises about true time.
+        self.scene.trace.tell(0, &format!("all wall clocks jump by {ms} ms"));
+        // This counts as one wrong clock, because nodes that see the jump must still keep the invariants about real
+        // time.
         self.scene.invariants.lifecycle.clock_is_wrong(NodeId(0));
         clocks.iter().for_each(|clock| clock.jump_ms(ms));
         self.lasts().await;
@@ -283,7 +286,7 @@ impl Blow {
         self.relieve(node);
     }
 
-    /// What hindered a node is over.
+    /// Tells the audit checker when the slowdown of a node stops having effects.
     fn relieve(&self, node: NodeId) {
         self.scene.invariants.audit.relieve(node, self.scene.trace.elapsed() + FELT_MAX);
     }
@@ -310,12 +313,13 @@ impl Blow {
         self.scene.cluster.disk(node).free();
     }
 
-    /// Whether one more may be lost for good.
+    /// True if one more voter may be lost permanently.
     fn may_lose(&self) -> bool {
         self.scene.cluster.lost_voters() < self.scene.plan.may_lose()
     }
 
-    /// Damages a disk while its node is off. The node must refuse to start by name, or not have been hurt.
+    /// Corrupts the disk of a node that is down. The node must refuse to start, unless the corruption is in an audit
+    /// file that it does not read at startup.
     async fn damage(&self) {
         if !self.may_lose() {
             return;
@@ -338,20 +342,21 @@ impl Blow {
         let Some(what) = what else { return };
         self.scene.invariants.audit.excuse(node);
         self.acts();
-        self.scene.trace.tell(node.0, &format!("its disk is damaged: {what}"));
+        self.scene.trace.tell(node.0, &format!("disk corrupted: {what}"));
         let starts = self.scene.cluster.starts_hurt(node, &what).await;
         if starts && kind == Damage::AuditFlip {
-            // An older file is not read at a start: whoever verifies the book finds it.
+            // A node does not read older audit files at startup. Verifying the audit log must find the corruption.
             let (files, key) = (self.scene.cluster.disk(node).file_bytes(), self.scene.cluster.public(node));
             self.scene.invariants.audit.changed_book(node, &files, &key);
         } else {
             self.scene
                 .board
-                .expect(Invariant::Sound, !starts, || format!("node {node} starts on a damaged disk: {what}"));
+                .expect(Invariant::Sound, !starts, || format!("node {node} starts on a corrupted disk: {what}"));
         }
     }
 
-    /// A wiped disk is another disk: the node is not listened to any more, and nobody can open it.
+    /// Wipes a disk. It then counts as a different disk: the others must ignore the node, and it must never be
+    /// unsealed.
     async fn wipe(&self) {
         if !self.may_lose() {
             return;
@@ -367,8 +372,9 @@ impl Blow {
         self.scene.cluster.keep_off(node, false);
     }
 
-    /// A copy of a node's disk is put back after the node has gone on without it. Tables alone are betrayed by the mark
-    /// beside them; a whole disk by what the others know. It must not vote nor acknowledge anything again.
+    /// Restores an old image of a node's disk after the node has made progress. If only the tables are restored, the
+    /// watermark file reveals the rollback. If the whole disk is, the other nodes do. The node must never vote or
+    /// acknowledge again.
     async fn old_disk(&self) {
         if !self.may_lose() {
             return;
@@ -388,19 +394,20 @@ impl Blow {
         self.scene.invariants.audit.excuse(node);
         self.scene.invariants.raft.rolled_back(node);
         cluster.set_back(node);
-        let what = format!("its disk went back: {extent:?}");
+        let what = format!("disk rolled back: {extent:?}");
         self.scene.trace.tell(node.0, &what);
         if extent == Extent::Tables {
             cluster.keep_off(node, false);
             let starts = cluster.starts_hurt(node, &what).await;
-            let told = || format!("node {node} starts on tables that are older than their mark");
+            let told = || format!("node {node} starts on tables that are older than its watermark");
             self.scene.board.expect(Invariant::Sound, !starts, told);
         } else {
             cluster.keep_off(node, false);
         }
     }
 
-    /// Whether a node lives, all others know of its new start, and some time has passed in which they have stored it.
+    /// Returns true if the node runs and all others know of its latest start. Before that, it waits for them to persist
+    /// it.
     async fn goes_on(&self, node: NodeId) -> bool {
         let Some(life) = self.scene.cluster.life(node) else { return false };
         let starts = life.node.ledger().status().incarnation;
@@ -418,8 +425,8 @@ impl Blow {
         self.scene.cluster.crash(node).await;
     }
 
-    /// A bit flips in a node's memory: its state is not what it says any more. A checkpoint must stop it, by name, before
-    /// anything else rests on it; or it dies before the flip is on its disk.
+    /// Flips a bit in a node's memory, so that its state diverges. A checkpoint must stop the node with that reason
+    /// before anything else depends on the state, unless the node crashes before the flip reaches its disk.
     fn stray(&self) {
         if !self.may_lose() || !claviger_core::MUTANTS {
             return;
@@ -440,8 +447,8 @@ impl Blow {
         if let Some(Ok(())) = sealed.await.answer {
             self.acts();
             self.scene.invariants.sealed.closed(&[node], began, self.scene.trace.moment());
-            self.scene.trace.tell(node.0, "was sealed by hand");
-            // Whoever seals a node often turns it off too: it comes back before people open it again.
+            self.scene.trace.tell(node.0, "sealed by an operator");
+            // Operators often also restart a node that they have sealed. It comes back before custodians unseal it.
             if self.dice.once_in(2) {
                 self.scene.cluster.crash(node).await;
             }
@@ -460,7 +467,7 @@ impl Blow {
         }
     }
 
-    /// Whether the leader has handed its lead over.
+    /// Asks the leader to transfer its leadership. Returns true if that was acknowledged.
     async fn hands_over(&self) -> bool {
         let errand = self.errand(Operation::TransferLeader);
         let done = errand.run(self.leader(), |life, ctx| {

@@ -1,55 +1,56 @@
-//! What clients asked and what they saw, in words that the promises are checked in.
+//! The history of client operations and their outcomes, which the invariants are checked against.
 
 use claviger_core::key::KeyRecord;
 use claviger_core::name::{KeyId, MaterialId, NodeId};
 use std::time::Duration;
 
-/// A point in the world's time. `order` tells moments of the same instant apart, and no two are equal.
+/// A point in simulated time. `order` breaks ties, so no two timestamps are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
-    /// One more for every moment of the run.
+    /// Increases with every timestamp of the run.
     pub order: u64,
-    /// Since the start of the run.
+    /// The time since the start of the run.
     pub at: Duration,
 }
 
-/// What was asked about a key. Keys are numbered by the run.
+/// A client's operation on a key. The `Debug` output of a change is hashed into its idempotency key, so renaming such a
+/// variant changes the runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ask {
-    /// Make it, with one label that says this.
+    /// Creates the key, with one label.
     Create {
-        /// What the label says.
+        /// The label's value.
         label: u32,
     },
-    /// Add a version.
+    /// Adds a version.
     Rotate,
-    /// Stop it.
+    /// Disables the key.
     Disable,
-    /// Let it work again.
+    /// Enables the key.
     Enable,
-    /// Replace its label.
+    /// Replaces the label.
     Relabel {
-        /// What the label is to say.
+        /// The label's new value.
         label: u32,
     },
-    /// Read it.
+    /// Reads the key's metadata.
     Get,
-    /// Encrypt, with an answer that may be so stale, in milliseconds.
+    /// Encrypts a plaintext.
     Encrypt {
-        /// 0 for linearizable.
+        /// The staleness that the client accepts, in milliseconds. 0 means linearizable.
         stale_ms: u32,
     },
-    /// Decrypt what was encrypted before, with an answer that may be so stale, in milliseconds.
+    /// Decrypts an earlier ciphertext.
     Decrypt {
-        /// The version that had encrypted.
+        /// The key version of the ciphertext.
         version: u32,
-        /// 0 for linearizable.
+        /// The staleness that the client accepts, in milliseconds. 0 means linearizable.
         stale_ms: u32,
     },
 }
 
 impl Ask {
-    /// Whether it would change the key.
+    /// True if the operation changes the key.
     pub fn changes(self) -> bool {
         match self {
             Ask::Create { .. } | Ask::Rotate | Ask::Disable | Ask::Enable | Ask::Relabel { .. } => true,
@@ -57,7 +58,7 @@ impl Ask {
         }
     }
 
-    /// How stale an answer it takes, in milliseconds.
+    /// The staleness that the client accepts, in milliseconds.
     pub fn stale_ms(self) -> u32 {
         match self {
             Ask::Encrypt { stale_ms } | Ask::Decrypt { stale_ms, .. } => stale_ms,
@@ -66,10 +67,10 @@ impl Ask {
     }
 }
 
-/// What the asker saw of it.
+/// The outcome of an operation, as the client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// The key, as it is after the change or at the reading.
+    /// The key's metadata, as it was read or as the change left it.
     Key(Box<KeyRecord>),
     /// A ciphertext.
     Encrypted {
@@ -77,57 +78,59 @@ pub enum Seen {
         id: KeyId,
         /// The version that encrypted.
         version: u32,
-        /// Its material.
+        /// The id of that version's material.
         material: MaterialId,
     },
-    /// The right plaintext. (A wrong one never gets here: the client tells the ciphertext promise itself.)
+    /// A plaintext. The client reports a wrong one directly to the ciphertext invariant.
     Decrypted,
     /// There is no such key.
     NotFound,
-    /// There is such a key already.
+    /// The key already exists.
     Exists,
     /// The key is disabled.
     Disabled,
-    /// The caller may not: says nothing about the key.
+    /// The caller lacks the right. This reveals nothing about the key.
     Denied,
-    /// It surely did not happen, or says nothing: sealed, no quorum for a reading, refused before it was decided.
+    /// The operation had no effect and reveals nothing: the node was sealed, had no quorum for a read, or refused it
+    /// before deciding.
     NotDone,
-    /// Nobody knows whether it happened, or whether it yet will.
+    /// The operation may have taken effect, or may still do so.
     Unknown,
 }
 
-/// One visit to one node.
+/// One attempt of an operation, on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// Which node.
+    /// The node that was called.
     pub node: NodeId,
-    /// When the node had the request.
+    /// When the node received the request.
     pub received: Moment,
-    /// When the node handed the answer over; none when it never did.
+    /// When the node sent its response, if it did.
     pub handed: Option<Moment>,
-    /// Whether that answer was one of the data plane: the key's state, a ciphertext, a plaintext.
+    /// True if the response carried data: a key's metadata, a ciphertext or a plaintext.
     pub served: bool,
 }
 
-/// One logical call: asked once, tried at one node or, under the same request id, at several.
+/// One client operation. Retries under the same request id, on any node, belong to the same entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deed {
-    /// Who.
+    /// The client's number.
     pub client: u64,
-    /// About which key, by the run's number.
+    /// The key's number in this run.
     pub key: u64,
-    /// What.
+    /// The operation.
     pub req: Ask,
-    /// When the client began.
+    /// When the client invoked the operation.
     pub began: Moment,
-    /// When it had the answer; none when it never had one that says what happened.
+    /// When the client learned the outcome. `None` if the outcome is unknown.
     pub ended: Option<Moment>,
-    /// When the client stopped asking, with an answer or without: from then on no node decides it anew.
+    /// When the client stopped waiting and retrying, with or without a response. After that, no node decides the
+    /// operation again.
     pub left: Moment,
-    /// The answer.
+    /// The outcome.
     pub seen: Seen,
-    /// The revision that the answer carried, 0 without one.
+    /// The revision in the response, or 0 if there was none.
     pub revision: u64,
-    /// Every visit that it took.
+    /// All attempts that reached a node.
     pub attempts: Vec<Attempt>,
 }

@@ -1,4 +1,5 @@
-//! Whoever has the HSMs of simulated nodes lock the root key, takes them out and puts them back.
+//! HSM workload: adds and removes key slots, changes whether unsealing needs both custodians and an HSM, and unplugs
+//! HSMs.
 
 use crate::api::Errand;
 use crate::approvals::{all_approve, was_approved};
@@ -14,17 +15,17 @@ use claviger_core::policy::Operation;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a call is made that custodians look at in between.
+/// Most attempts of a call that needs approval. Custodians approve it between attempts.
 const APPROVED_WITHIN: usize = 5;
 
-/// In a cluster that has them: slots come and go, and so do HSMs, while everything else goes wrong as planned.
+/// Changes slots and unplugs HSMs at random, during the planned faults. Does nothing in a cluster without HSMs.
 pub async fn tend_hsms(scene: Arc<Scene>) {
     let dice = scene.dice("whoever tends the HSMs");
     let mut first = scene.cluster.counted();
     while scene.plan.hsms && !scene.is_over() {
         let node = first.pop().or_else(|| dice.pick(&scene.cluster.counted()).copied());
         match (node, dice.roll(0..8)) {
-            // Whichever node is left in the end must be one that can be opened.
+            // Any node may be the last survivor, so each needs a slot before HSMs become mandatory.
             (Some(node), 0) if scene.plan.both => {
                 let both = every_node_has_a_slot(&scene, node) && dice.once_in(2);
                 requires(&scene, node, both, &dice).await;
@@ -38,16 +39,16 @@ pub async fn tend_hsms(scene: Arc<Scene>) {
     }
 }
 
-/// Has a node's HSM lock a slot. Whether it is known to be there.
+/// Adds a key slot for the HSM of `node`. Returns true if that was acknowledged.
 pub async fn adds(scene: &Arc<Scene>, node: NodeId, dice: &Dice) -> bool {
     let errand = Errand::of_root(scene, Operation::AddSlot, dice);
     let added = errand
         .run(node, move |life, ctx| Box::pin(async move { life.node.unsealer().add_slot(ctx, (node, None)).await }));
     let answer = added.await.answer;
-    told(scene, node, "slot", answer.map(|answer| answer.map(|(slot, _)| slot)))
+    told(scene, node, "added slot", answer.map(|answer| answer.map(|(slot, _)| slot)))
 }
 
-/// The slots that a node knows of.
+/// The key slots in the view of `node`.
 fn slots_at(scene: &Scene, node: NodeId) -> Vec<KeySlot> {
     let found = scene.cluster.life(node).map(|life| decide::slots(&life.node.ledger().view()));
     found.and_then(Result::ok).unwrap_or_default()
@@ -60,7 +61,7 @@ fn every_node_has_a_slot(scene: &Scene, node: NodeId) -> bool {
     scene.cluster.all().iter().all(has)
 }
 
-/// Some slot of an HSM, by whichever node. Whether it is known to be gone.
+/// Asks `node` to remove a random HSM slot. Returns true if that was acknowledged.
 pub async fn removes(scene: &Arc<Scene>, node: NodeId, dice: &Dice) -> bool {
     let slots = slots_at(scene, node);
     let of = |slot: &KeySlot| match slot.kind {
@@ -73,16 +74,16 @@ pub async fn removes(scene: &Arc<Scene>, node: NodeId, dice: &Dice) -> bool {
     let removed = errand
         .run(node, move |life, ctx| Box::pin(async move { life.node.unsealer().remove_slot(ctx, (slot, None)).await }));
     let answer = removed.await.answer;
-    let gone = told(scene, node, "no more slot", answer.map(|answer| answer.map(|(slot, _)| slot)));
+    let gone = told(scene, node, "removed slot", answer.map(|answer| answer.map(|(slot, _)| slot)));
     watch_next_keyring(scene, scene.cluster.life(node));
     gone
 }
 
-/// Has it take custodians and an HSM, or either. Whether that is known to be so.
+/// Sets whether unsealing needs both custodians and an HSM, or either. Returns true if that was acknowledged.
 pub async fn requires(scene: &Arc<Scene>, node: NodeId, both: bool, dice: &Dice) -> bool {
     let mut answer = None;
     for _ in 0..APPROVED_WITHIN {
-        // Each time it is a call of its own, and says the same.
+        // Each attempt is a new request with the same body.
         let asked = IdempotencyKey::new(RequestId(dice.bytes()), if both { b"both" } else { b"either" });
         let errand = Errand::of_root(scene, Operation::RequireSlots, dice);
         let said = errand.run(node, move |life, ctx| {
@@ -94,7 +95,11 @@ pub async fn requires(scene: &Arc<Scene>, node: NodeId, both: bool, dice: &Dice)
         }
         all_approve(scene, dice, Operation::RequireSlots).await;
     }
-    let what = if both { "it takes custodians and an HSM, root key" } else { "either opens, root key" };
+    let what = if both {
+        "unsealing needs custodians and an HSM, root key"
+    } else {
+        "unsealing needs custodians or an HSM, root key"
+    };
     let done = told(scene, node, what, answer.map(|answer| answer.map(|(root, _)| root)));
     watch_next_keyring(scene, scene.cluster.life(node));
     if done {
@@ -105,7 +110,7 @@ pub async fn requires(scene: &Arc<Scene>, node: NodeId, both: bool, dice: &Dice)
 
 async fn is_away_for_a_while(scene: &Arc<Scene>, node: NodeId, dice: &Dice) {
     let Some(hsm) = scene.cluster.hsm(node) else { return };
-    scene.trace.tell(node.0, "its HSM is taken out");
+    scene.trace.tell(node.0, "HSM unplugged");
     hsm.take_out(true);
     tokio::time::sleep(Duration::from_millis(dice.roll(1_000..90_000))).await;
     hsm.take_out(false);
@@ -119,7 +124,7 @@ fn told(scene: &Arc<Scene>, node: NodeId, what: &str, answer: Option<Result<u64,
             scene.count(|tally| tally.slots += 1);
         }
         Some(Err(Error::Internal(cause))) => {
-            scene.board.broke(Invariant::Sound, format!("a change of slots is answered with: {cause}"));
+            scene.board.broke(Invariant::Sound, format!("a slot change fails with an internal error: {cause}"));
         }
         Some(Err(_)) | None => {}
     }

@@ -1,6 +1,7 @@
-//! Looks for planted bugs, one after the other: by which seed each is caught, and by which promise. It counts only when
-//! the promise that it breaks says so, the planted branch was executed, and the same seed is green without it.
-#![allow(clippy::print_stdout, reason = "a command line tool speaks on standard output")]
+//! Mutation testing: plants each bug in turn, and reports which seed and invariant catch it. A bug counts as caught
+//! only if the expected invariant is violated, the planted branch was executed, and the same seed passes without the
+//! bug.
+#![allow(clippy::print_stdout, reason = "a command line tool prints to standard output")]
 
 use crate::invariants::Invariant;
 use crate::plan::{Kind, Plan};
@@ -9,17 +10,17 @@ use claviger_core::mutants::Mutant;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Half of all planted bugs must be caught within so many seeds. Of a few of them, that says nothing: any of them may be of the
-/// harder half.
+/// Half of all planted bugs must be caught within this many seeds. This applies only when all are tested, because a
+/// sample may consist of the harder ones.
 const MEDIAN_MAX: u64 = 50;
 
-/// The invariant that a planted bug breaks.
+/// The invariant that must catch a planted bug.
 pub fn breaks(mutant: Mutant) -> Invariant {
     match mutant {
         Mutant::CheckpointNotCompared | Mutant::TruncationKeepsApplied => Invariant::States,
         Mutant::SnapshotNotSynced => Invariant::Survives,
         Mutant::VoteNotPersisted | Mutant::HandshakeSkipped => Invariant::Raft,
-        // A node that finds less log than it had acknowledged, or records that no key opens, ends.
+        // A node exits if it finds less log than it acknowledged, or records that no key decrypts.
         Mutant::AckBeforeSync | Mutant::MarkNotRead | Mutant::TermForgottenEarly => Invariant::Sound,
         Mutant::OpenedUnproven => Invariant::Proven,
         Mutant::ReadWithoutBarrier | Mutant::ReliesNotCompared => Invariant::Linearizable,
@@ -43,7 +44,7 @@ pub fn breaks(mutant: Mutant) -> Invariant {
     }
 }
 
-/// True if the plan of a seed has the faults that the bug needs. Other seeds are left out: they would take long and show nothing.
+/// True if the plan has the faults that the bug needs. Other seeds are skipped, because they would only cost time.
 fn can_show(mutant: Mutant, plan: &Plan) -> bool {
     let has = |kinds: &[Kind]| plan.faults.iter().any(|fault| kinds.contains(&fault.kind));
     match mutant {
@@ -57,15 +58,15 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
     }
 }
 
-/// How a bug was caught.
+/// The run that caught a planted bug.
 struct Caught {
     seed: u64,
-    /// Which of the seeds that were tried it was, from 1.
+    /// The position of this seed in the search, from 1.
     tried: u64,
     report: Report,
 }
 
-/// Looks for each with seeds from 1 on. Whether every one was caught.
+/// Searches for each bug, with seeds from 1 up. Returns true if all were caught soon enough.
 pub fn hunt(wanted: &[Mutant], within: u64, jobs: usize) -> bool {
     let (mut tries, mut missed) = (Vec::new(), Vec::new());
     for mutant in wanted {
@@ -99,7 +100,7 @@ fn line(mutant: Mutant, caught: &Caught) -> String {
     )
 }
 
-/// The first seed that catches it, looked for on several threads.
+/// Searches on several threads for the first seed that catches the bug.
 fn catch(mutant: Mutant, within: u64, jobs: usize) -> Result<Caught, String> {
     let (next, done, best) = (AtomicU64::new(1), AtomicBool::new(false), Mutex::new(None::<Caught>));
     let (executed, others) = (AtomicU64::new(0), Mutex::new(Vec::new()));
@@ -133,7 +134,7 @@ fn catch(mutant: Mutant, within: u64, jobs: usize) -> Result<Caught, String> {
         let mut others = others.into_inner();
         others.sort_unstable();
         others.dedup();
-        format!("executed {} times; other promises that broke: {others:?}", executed.into_inner())
+        format!("executed {} times; invariants violated: {others:?}", executed.into_inner())
     })
 }
 

@@ -1,4 +1,5 @@
-//! An administrator with a key that is rotated by schedule, who has each old version destroyed, and a program that uses the key.
+//! Key lifecycle workload: a key is rotated on a schedule, an administrator destroys each old version, and a client
+//! uses the key.
 
 use crate::api::Errand;
 use crate::dice::Dice;
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often simulated nodes look for keys that are due.
+/// How often simulated nodes scan for keys that are due.
 pub const WALK_EVERY: Duration = Duration::from_secs(15);
 const PERIOD: Duration = Duration::from_secs(60);
 const WAIT: Duration = Duration::from_secs(150);
@@ -29,11 +30,11 @@ struct KeyOwner {
     dice: Dice,
     name: KeyName,
     ciphertexts: BTreeMap<u32, Vec<u8>>,
-    /// When the destruction of each version was first asked for.
+    /// When the destruction of each version was first requested.
     asked: BTreeMap<u32, Duration>,
 }
 
-/// In half of all runs: each destruction purges the logs, and the other runs must have long ones.
+/// Runs in only half of all runs, because each destruction purges the logs, and some runs need long logs.
 pub async fn rotate_and_destroy(scene: Arc<Scene>) {
     let (dice, began) = (scene.dice("key lifecycle"), scene.trace.elapsed());
     if dice.once_in(2) {
@@ -53,7 +54,7 @@ pub async fn rotate_and_destroy(scene: Arc<Scene>) {
 }
 
 impl KeyOwner {
-    /// Checks the key as that node has it, and returns it.
+    /// Checks the key in the view of `node`, and returns it.
     fn check(&self, node: NodeId, began: Duration) -> Option<KeyRecord> {
         let life = self.scene.cluster.life(node).filter(|life| life.node.is_open())?;
         let (eye, view, now) = (self.scene.eye.get()?, life.node.ledger().view(), self.scene.trace.elapsed());
@@ -75,7 +76,7 @@ impl KeyOwner {
         Some(key)
     }
 
-    /// Asks for a change, and leaves at some step of it.
+    /// Requests a change, and disconnects at a random point of it.
     async fn hang_up(&self, node: NodeId) {
         let change = UpdateKeyRequest { labels: Some(Labels::new()), ..UpdateKeyRequest::default() };
         let req = UpdateRequest { name: self.name.clone(), change, request: None };
@@ -121,7 +122,7 @@ impl KeyOwner {
         } else if let Some((number, ciphertext)) =
             destroyed.and_then(|version| self.ciphertexts.get_key_value(&version.number))
         {
-            // At any node, also one that has not heard of the destruction yet.
+            // Try any node, even one that has not applied the destruction yet.
             let node = self.dice.pick(&self.scene.cluster.counted()).copied().unwrap_or(node);
             let req = DecryptRequest { name, ciphertext: ciphertext.clone(), version: 0, context, read };
             let errand = self.errand(Operation::Decrypt);

@@ -1,6 +1,6 @@
-//! The last file: while the cluster is at work somebody keeps a snapshot of it, and at the end of some runs, when everything
-//! else is judged, all nodes are lost. One that never was goes on with the file, by a mandate of the custodians. It must
-//! refuse a file that was changed, begin nothing beside a node that lives, and open what was encrypted before.
+//! Disaster recovery from a snapshot file. A snapshot is saved during the load. At the end of some runs, after all
+//! other checks, all nodes are lost, and a new node restores the file under a mandate of the custodians. It must refuse
+//! a tampered file, must not start a recovery while an old node runs, and must decrypt earlier ciphertexts.
 
 use crate::api::{Errand, LOOK};
 use crate::clients::Client;
@@ -23,26 +23,26 @@ use futures_util::stream;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest until it has, and until its node is open.
+/// How long the new node may take to start the next generation and be unsealed.
 const BEGINS_WITHIN: Duration = Duration::from_secs(600);
-/// Ciphertexts from before the file that are opened after it was restored.
+/// How many ciphertexts from before the snapshot are decrypted after the restore.
 const OPENED_AFTERWARDS: usize = 20;
-/// How often an answer that is lost on its way is asked for again.
+/// Most attempts of one decryption. Responses can be lost.
 const TRIES: usize = 20;
-/// What a snapshot ends with: the number of the node that cut it, and its signature.
+/// The size of a snapshot's trailer: the id of the node that saved it, and its signature.
 const SEAL_BYTES: usize = 8 + 64;
-/// The link of the image's end, before that.
+/// The size of the final chain hash, which precedes the trailer.
 const LINK_BYTES: usize = 32;
-/// Bytes that a restore is fed with at once.
+/// The size of the pieces in which a file is sent for restoring.
 const PIECE_BYTES: usize = 30_000;
 
-/// A snapshot in a file, and what was encrypted before it was asked for.
+/// A snapshot file, and ciphertexts from before it was requested.
 pub struct LastFile {
     bytes: Vec<u8>,
     ciphertexts: Vec<Kept>,
 }
 
-/// Keeps a snapshot of the cluster, at some hour of its work.
+/// Saves one snapshot at a random time during the load, in a third of all runs.
 pub async fn keep_one(scene: Arc<Scene>) {
     let dice = scene.dice("last file");
     if !dice.once_in(3) {
@@ -52,7 +52,7 @@ pub async fn keep_one(scene: Arc<Scene>) {
     while !scene.is_over() {
         let ciphertexts = scene.invariants.ciphertexts.spread(OPENED_AFTERWARDS);
         if let Some(bytes) = saved(&scene, &dice).await {
-            scene.trace.tell(0, &format!("a snapshot of {} bytes is kept", bytes.len()));
+            scene.trace.tell(0, &format!("saved a snapshot of {} bytes", bytes.len()));
             *scene.last_file.lock() = Some(LastFile { bytes, ciphertexts });
             return;
         }
@@ -76,35 +76,36 @@ async fn saved(scene: &Arc<Scene>, dice: &Dice) -> Option<Vec<u8>> {
         })
     });
     let bytes = saving.await.answer?.ok()?;
-    // A bit of the saver's memory had flipped: whoever saves looks at the file, sees it, and asks another node.
+    // If the node's memory was corrupted, the file may be too. The backup tool verifies it, and then asks another node.
     let stray = was_stray || scene.cluster.stray_lives().contains_key(&node);
     let hurt = stray && read(&bytes).is_err();
     (!hurt).then_some(bytes)
 }
 
-/// All nodes are lost, where somebody has a file of this generation. Whether that happened.
+/// Destroys all nodes and restores the saved snapshot, if there is one of the current generation. Returns true if it
+/// did.
 pub async fn nothing_else_is_left(scene: &Arc<Scene>) -> bool {
     let Some(file) = scene.last_file.lock().take() else { return false };
-    // The new node's HSM has no slot in it, and shares alone may open nothing.
+    // The new node's HSM has no slot in the snapshot, and shares alone may not be enough to unseal.
     if scene.plan.both {
         return false;
     }
     let (dice, cluster) = (scene.dice("restorer"), &scene.cluster);
     let Ok(inspected) = read(&file.bytes) else {
-        scene.board.broke(Invariant::Sound, "a snapshot that a node has saved is not believed".into());
+        scene.board.broke(Invariant::Sound, "a saved snapshot fails verification".into());
         return false;
     };
     let (left, generation) = (cluster.all(), inspected.header.generation);
     let alive: Vec<NodeId> =
         cluster.sound().into_iter().filter(|id| cluster.generation(*id) == Some(generation)).collect();
-    // Where another generation has begun since, nobody goes back to the file.
+    // If a newer generation has begun, the file is obsolete.
     let Some(last) = dice.pick(&alive).copied() else { return false };
     for id in left.iter().filter(|id| **id != last) {
         cluster.is_gone(*id).await;
     }
     let new = cluster.settles();
     cluster.start(new).await;
-    scene.trace.tell(new.0, "is to go on with a snapshot");
+    scene.trace.tell(new.0, "will restore a snapshot");
     let restorer = Restorer { scene, new, dice: &dice, file: &file, inspected: &inspected };
     restorer.begins_nothing_beside(last).await;
     cluster.is_gone(last).await;
@@ -120,7 +121,7 @@ fn read(bytes: &[u8]) -> Result<Inspected, claviger_core::snapshot::file::FileBr
     reader.finish()
 }
 
-/// Whoever gives a file to a new node.
+/// The restore of a snapshot file onto a new node.
 struct Restorer<'a> {
     scene: &'a Arc<Scene>,
     new: NodeId,
@@ -130,7 +131,7 @@ struct Restorer<'a> {
 }
 
 impl Restorer<'_> {
-    /// As long as one node of the file lives, and can be asked.
+    /// Checks that the new node refuses to start a recovery while node `last` of the old cluster is reachable.
     async fn begins_nothing_beside(&self, last: NodeId) {
         if !self.dice.once_in(2) || !self.is_restored().await || self.scene.cluster.life(last).is_none() {
             return;
@@ -141,11 +142,11 @@ impl Restorer<'_> {
         });
         let begun = matches!(begun.await.answer, Some(Ok(_)));
         self.scene.board.expect(Invariant::MemberList, !begun, || {
-            format!("node {} asks for leave to go on beside node {last}", self.new)
+            format!("node {} starts a recovery while node {last} still runs", self.new)
         });
     }
 
-    /// Until it has begun the next generation, whatever happens on the way.
+    /// Retries the restore and the recovery until the node has started the next generation and is unsealed.
     async fn begins(&self) {
         let (scene, since) = (self.scene, self.scene.trace.elapsed());
         let next = self.inspected.header.generation + 1;
@@ -156,19 +157,23 @@ impl Restorer<'_> {
             }
             tokio::time::sleep(LOOK).await;
         }
-        scene.board.expect(Invariant::Liveness, begun(), || format!("node {} begins no generation", self.new));
+        scene
+            .board
+            .expect(Invariant::Liveness, begun(), || format!("node {} does not start a new generation", self.new));
         let open = || scene.cluster.life(self.new).is_some_and(|life| life.node.is_open());
         while !open() && scene.trace.elapsed() - since < BEGINS_WITHIN {
             tokio::time::sleep(LOOK).await;
         }
-        scene.board.expect(Invariant::Liveness, open(), || format!("node {} is not open in the end", self.new));
+        scene
+            .board
+            .expect(Invariant::Liveness, open(), || format!("node {} is still sealed after the restore", self.new));
     }
 
     fn belongs_to_none(&self) -> bool {
         self.scene.cluster.life(self.new).is_some_and(|life| life.node.ledger().lineage().is_none())
     }
 
-    /// Gives it the file, often one that was changed before. Whether it has it now.
+    /// Restores the file, often after trying a tampered copy. Returns true if the restore was acknowledged.
     async fn is_restored(&self) -> bool {
         if self.dice.once_in(2) {
             let (what, changed) = self.changed();
@@ -178,10 +183,12 @@ impl Restorer<'_> {
         match self.restore(self.file.bytes.clone()).await {
             Some(Ok(restored)) => {
                 let same = restored.header == self.inspected.header;
-                self.scene.board.expect(Invariant::States, same, || "another state was restored than was kept".into());
+                self.scene
+                    .board
+                    .expect(Invariant::States, same, || "the restored state differs from the saved one".into());
                 true
             }
-            // Another attempt follows; if none comes through, the generation does not begin.
+            // The caller retries. If no attempt succeeds, the liveness check fails.
             Some(Err(_)) | None => false,
         }
     }
@@ -195,7 +202,7 @@ impl Restorer<'_> {
         restoring.await.answer
     }
 
-    /// A file with a flipped bit, one that was cut or goes on, one that a stranger has sealed.
+    /// A copy of the file with a flipped bit, a missing end, an extra byte or a forged signature, and its description.
     fn changed(&self) -> (&'static str, Vec<u8>) {
         let mut bytes = self.file.bytes.clone();
         let end = bytes.len() - SEAL_BYTES;
@@ -207,11 +214,11 @@ impl Restorer<'_> {
             }
             1 => {
                 bytes.truncate(place);
-                ("a snapshot that was cut", bytes)
+                ("a truncated snapshot", bytes)
             }
             2 => {
                 bytes.push(self.dice.roll(0..256) as u8);
-                ("a snapshot that goes on behind its end", bytes)
+                ("a snapshot with a trailing byte", bytes)
             }
             _ => {
                 let link = bytes[end - LINK_BYTES..end].try_into().map(Digest).expect("32 bytes");
@@ -219,12 +226,12 @@ impl Restorer<'_> {
                 seed[..8].copy_from_slice(&number_of(self.scene.plan.seed, "forger").to_be_bytes());
                 bytes.truncate(end);
                 bytes.extend(seal_bytes(self.inspected.node, &signing_key(seed), &link));
-                ("a snapshot that a stranger has sealed", bytes)
+                ("a snapshot with a forged signature", bytes)
             }
         }
     }
 
-    /// The state is the one that was kept, and opens what had been encrypted.
+    /// Checks that the restored state is the saved one, and that it decrypts the earlier ciphertexts.
     async fn has_it_all(&self) {
         let (scene, header) = (self.scene, &self.inspected.header);
         self.agrees_with_the_past(header);
@@ -238,7 +245,7 @@ impl Restorer<'_> {
                     break;
                 }
             }
-            // Rights and states of keys are as they were when it was kept.
+            // Rights and key states are those of the snapshot, so a refusal can be correct.
             let answered = matches!(seen, Seen::Decrypted | Seen::Denied | Seen::Disabled);
             scene.board.expect(Invariant::Liveness, answered, || {
                 format!("node {} does not decrypt what was encrypted before its snapshot: {seen:?}", self.new)

@@ -1,5 +1,5 @@
-//! claviger-sim: the same node in a simulated world. Clock, entropy, disk and network are behind the seams; what is in
-//! front of them is the code that runs in production. One seed, one run, every time.
+//! claviger-sim: deterministic simulation testing. Clock, entropy, disk and network are simulated. Everything above
+//! them is the code that runs in production. The same seed always gives the same run.
 
 pub mod api;
 mod approvals;

@@ -1,4 +1,4 @@
-//! A program that registers, exports and destroys managed objects, each step at another node.
+//! Workload that registers, exports and destroys managed objects, with each step on a random node.
 
 use crate::api::Errand;
 use crate::dice::Dice;
@@ -23,7 +23,7 @@ struct ObjectOwner {
     tenant: Segment,
 }
 
-/// In a quarter of all runs: each destruction purges the logs, and other runs must have long ones.
+/// Runs in only a quarter of all runs, because each destruction purges the logs, and some runs need long logs.
 pub async fn register_and_destroy(scene: Arc<Scene>) {
     let (dice, guest) = (scene.dice("objects"), Guest::new(scene.plan.seed, "service", "database"));
     let owner = ObjectOwner { scene, dice, guest, tenant: "acme".parse().expect("a name") };
@@ -35,19 +35,20 @@ pub async fn register_and_destroy(scene: Arc<Scene>) {
 }
 
 impl ObjectOwner {
-    /// None once the run is over.
+    /// Pauses, and then picks a node. `None` if that node is unusable or the load has ended.
     async fn next_node(&self) -> Option<NodeId> {
         tokio::time::sleep(Duration::from_millis(self.dice.roll(1..6_000))).await;
         self.any_node().filter(|_| !self.scene.is_over())
     }
 
-    /// None if the chosen node is down or below the feature level: it would record the refusal under the number of an older call.
+    /// `None` if the chosen node is down or below the feature level. Such a node would audit the refusal as an older
+    /// operation.
     fn any_node(&self) -> Option<NodeId> {
         let life = self.scene.cluster.life(*self.dice.pick(&self.scene.cluster.counted())?)?;
         (life.node.ledger().view().feature_level() >= FeatureLevel::OBJECTS).then_some(life.id)
     }
 
-    /// Gives the object up if the answer to a change is lost.
+    /// Registers, exports and destroys one object. Abandons it if the response to a change is lost.
     async fn one_object(&self) -> Option<()> {
         let node = self.next_node().await?;
         let material: Vec<u8> = (0..32).map(|_| self.dice.roll(0..256) as u8).collect();

@@ -1,5 +1,5 @@
-//! Who everybody is: keys from the seed, certificates over them, custodians' age identities. The same seed gives the same
-//! papers, to the byte.
+//! Credentials of all actors: keys, certificates, and the custodians' age identities. They are derived from the seed,
+//! so the same seed gives the same bytes.
 
 use crate::dice::seed_of;
 use age::x25519;
@@ -17,17 +17,17 @@ use std::sync::Arc;
 /// The trust domain.
 const DOMAIN: &str = "sim";
 
-/// Somebody with a certificate.
+/// A caller with a certificate.
 #[derive(Clone)]
 pub struct Guest {
-    /// Who, as the certificate says.
+    /// The identity in the certificate.
     pub identity: Identity,
     /// The certificate, in DER.
     pub der: Arc<[u8]>,
 }
 
 impl Guest {
-    /// `kind` is a word of the identity: operator, custodian, service.
+    /// `kind` is the identity's kind: `operator`, `custodian` or `service`.
     pub fn new(seed: u64, kind: &str, name: &str) -> Guest {
         let uri = format!("spiffe://{DOMAIN}/claviger/{kind}/{name}");
         let der = certificate(&seed_of(seed, &uri), &uri);
@@ -42,36 +42,36 @@ pub fn node_papers(seed: u64, node: NodeId) -> (SigningKey, Arc<[u8]>) {
     (signing_key(key), certificate(&key, &uri))
 }
 
-/// A certificate for a node of that number over a key that the cluster does not know.
+/// A certificate that names `node`, for a key that the cluster does not know.
 pub fn false_node_papers(seed: u64, node: NodeId) -> Arc<[u8]> {
     certificate(&seed_of(seed, "false node"), &format!("spiffe://{DOMAIN}/claviger/node/{node}"))
 }
 
-/// A signing key of 32 bytes.
+/// The signing key for a 32-byte seed.
 pub fn signing_key(seed: [u8; 32]) -> SigningKey {
     SigningKey::from_seed(Secret::of(Fresh::drawn(seed)))
 }
 
-/// A custodian: certificate, the keys that the founding names, and the age identity that opens the share.
+/// A custodian's certificate and keys.
 pub struct CustodianPapers {
     /// The certificate.
     pub guest: Guest,
-    /// What the founding is told of them.
+    /// The public keys that the cluster is initialized with.
     pub keys: CustodianKeys,
-    /// What their share file is encrypted to.
+    /// The identity that decrypts the custodian's share file.
     pub age: x25519::Identity,
-    /// What they sign with, if they are asked for their approval.
+    /// The key that signs approvals and consents.
     pub signing: SigningKey,
 }
 
 impl CustodianPapers {
-    /// Agrees to what has that digest, with a share.
+    /// Signs a consent to `digest` with a share.
     pub fn agree(&self, matter: &Digest, share: &Share) -> Consent {
         Consent::sign(matter, share, &self.guest.identity, |word| sign(&self.signing, word))
     }
 }
 
-/// The custodian of that number.
+/// The credentials of custodian `number`.
 pub fn custodian(seed: u64, number: u8) -> CustodianPapers {
     let guest = Guest::new(seed, "custodian", &format!("holder{number}"));
     let secret = seed_of(seed, &format!("age {number}"));
@@ -85,7 +85,7 @@ pub fn custodian(seed: u64, number: u8) -> CustodianPapers {
 fn certificate(key: &[u8; 32], uri: &str) -> Arc<[u8]> {
     let der = key_encoding::ed25519_pkcs8(key).expose_owned();
     let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der.as_slice().into(), &PKCS_ED25519).expect("an Ed25519 key");
-    let mut params = CertificateParams::new(Vec::new()).expect("no names, so none that is bad");
+    let mut params = CertificateParams::new(Vec::new()).expect("an empty list of names is valid");
     params.subject_alt_names = vec![SanType::URI(uri.try_into().expect("an ASCII URI"))];
     let signed = params.self_signed(&pair).expect("a key that signs");
     Arc::from(signed.der().as_ref())

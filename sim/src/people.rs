@@ -1,4 +1,5 @@
-//! People: whoever founds the cluster, and custodians who open it again and again, with their bad days.
+//! Operators and custodians: they initialize the cluster, and unseal it whenever a node is sealed. Custodians sometimes
+//! walk away, or submit invalid shares.
 
 use crate::api::Errand;
 use crate::dice::Dice;
@@ -24,7 +25,7 @@ use claviger_server::unsealer::{Begun, OfferShareRequest, Offered};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Founds the cluster, and gives the oracle its eye. Whether it came to that.
+/// Initializes the cluster and creates the oracle. Returns true on success.
 pub async fn found(scene: &Arc<Scene>) -> bool {
     let dice = scene.dice("founding");
     for _ in 0..20 {
@@ -58,7 +59,8 @@ fn init_request(scene: &Scene) -> InitRequest {
     }
 }
 
-/// With all shares the oracle reads what nodes keep sealed; with one too few it must not.
+/// Creates the oracle from the share files. Checks that a threshold of shares opens the root key, and that one fewer
+/// does not.
 fn open_eye(scene: &Scene, files: &[(Identity, String)]) -> Option<()> {
     let view = scene.cluster.life(NodeId(1))?.node.ledger().view();
     let sharing = scene.dealt(Sharing::open(&eye::custodians(&view)?, files, &scene.custodians)?);
@@ -67,7 +69,7 @@ fn open_eye(scene: &Scene, files: &[(Identity, String)]) -> Option<()> {
     }
     let secret = eye::interpolate(&sharing.payloads[..sharing.threshold])?;
     let Some(root) = eye::root_of(&secret, &view, &[]) else {
-        scene.board.broke(Invariant::Threshold, format!("{} true shares do not open the root key", sharing.threshold));
+        scene.board.broke(Invariant::Threshold, format!("{} valid shares do not open the root key", sharing.threshold));
         return None;
     };
     scene.invariants.clear.watch("the unsealing secret", &secret);
@@ -77,7 +79,7 @@ fn open_eye(scene: &Scene, files: &[(Identity, String)]) -> Option<()> {
     scene.eye.set(eye).ok()
 }
 
-/// One share too few, put together by hand, opens no root key.
+/// Checks that combining one share fewer than the threshold does not open the root key.
 pub fn few_open_nothing(scene: &Scene, sharing: &Sharing, view: &LedgerView) {
     for (shares, guess) in sharing.one_too_few() {
         let opens = guess.and_then(|guess| eye::root_of(&guess, view, &scene.cluster.hsms())).is_some();
@@ -87,24 +89,25 @@ pub fn few_open_nothing(scene: &Scene, sharing: &Sharing, view: &LedgerView) {
     }
 }
 
-/// The keys of keyring and buckets were drawn at the founding, or with another root key, and have been about since.
+/// Adds the keyring's secrets and the bucket keys to the secret-leak checker. They have existed since the
+/// initialization or the last root key rotation, so earlier traffic is searched too.
 fn watch_keyring(scene: &Scene, eye: &Eye, view: &LedgerView) {
     let wrapping_keys = eye.bucket_secrets(view);
     scene
         .board
-        .expect(Invariant::Sound, !wrapping_keys.is_empty(), || "the oracle does not open the bucket keys".into());
+        .expect(Invariant::Sound, !wrapping_keys.is_empty(), || "the oracle cannot decrypt the bucket keys".into());
     let secrets: Vec<_> = eye.watched(view).into_iter().chain(wrapping_keys).collect();
     scene.invariants.clear.watch_late(secrets.iter().map(|(what, key)| (what.clone(), key.expose())));
 }
 
-/// The same after another root key, as that node has them.
+/// Adds the keyring of `process` to the secret-leak checker. Call this after the root key has changed.
 pub fn watch_next_keyring(scene: &Scene, life: Option<Life>) {
     if let (Some(eye), Some(life)) = (scene.eye.get(), life) {
         watch_keyring(scene, eye, &life.node.ledger().view());
     }
 }
 
-/// Looks for sealed nodes as long as the run lasts, and opens them.
+/// An operator who looks for sealed nodes and holds ceremonies to unseal them, until the task is aborted.
 pub async fn custody(scene: Arc<Scene>, operator: u64) {
     let dice = scene.dice(&format!("operator {operator}"));
     loop {
@@ -116,7 +119,7 @@ pub async fn custody(scene: Arc<Scene>, operator: u64) {
     }
 }
 
-/// One ceremony, as far as it goes.
+/// Holds one unseal ceremony, until it completes or fails.
 async fn ceremony(scene: &Arc<Scene>, host: NodeId, dice: &Dice) {
     let Some(Ok(begun)) = begin(scene, host, dice).await else { return };
     scene.trace.tell(0, &format!("ceremony {} at node {}", begun.progress.id, begun.progress.host));
@@ -137,20 +140,22 @@ async fn ceremony(scene: &Arc<Scene>, host: NodeId, dice: &Dice) {
         }
         match custodian.brings_the_share().await {
             Some(Ok(offered)) if offered.progress.complete => {
-                scene.trace.tell(0, &format!("ceremony {} opened {:?}", begun.progress.id, offered.opened_nodes));
+                scene
+                    .trace
+                    .tell(0, &format!("ceremony {} unsealed nodes {:?}", begun.progress.id, offered.opened_nodes));
                 scene.count(|tally| tally.ceremonies += 1);
                 return;
             }
-            // Brought on the bad day already.
+            // The custodian has already submitted this share, in the test for duplicates.
             Some(Err(Error::InvalidRequest(InvalidRequest::Share(refused)))) if refused.why == ShareWhy::Duplicate => {}
-            // Over, lost with its host, or overtaken: somebody begins another.
+            // The ceremony has ended, was lost with its host, or was superseded. An operator starts another.
             Some(Err(_)) | None => return,
             Some(Ok(_)) => {}
         }
     }
 }
 
-/// Somebody seals what is open, unless the load is over: then nobody would open it again.
+/// A suspicious custodian has the cluster sealed. Not after the load has ended, because it would then stay sealed.
 async fn find_it_odd(scene: &Arc<Scene>, dice: &Dice) {
     let _alarm = scene.alarm.read().await;
     let open = scene.cluster.lives().iter().find(|life| life.node.is_open()).map(|life| life.id);
@@ -159,7 +164,7 @@ async fn find_it_odd(scene: &Arc<Scene>, dice: &Dice) {
     }
 }
 
-/// Seals the region through a node. Whether that was acknowledged.
+/// Asks `node` to seal all nodes. Returns true if that was acknowledged.
 pub async fn seal_region(scene: &Arc<Scene>, node: NodeId, dice: &Dice) -> bool {
     let began = scene.trace.moment();
     let errand = Errand::of_root(scene, Operation::SealAll, dice);
@@ -167,7 +172,7 @@ pub async fn seal_region(scene: &Arc<Scene>, node: NodeId, dice: &Dice) -> bool 
     let Some(Ok((epoch, _))) = sealed.await.answer else { return false };
     let (all, since) = (scene.cluster.all(), scene.trace.moment());
     scene.invariants.sealed.closed_all(&all, began, since);
-    // The one that was asked has wiped its own keys before it answered.
+    // The node that was called has wiped its own keys before it responded.
     scene.invariants.sealed.closed(&[node], began, since);
     scene.trace.tell(0, &format!("the region was sealed, epoch {epoch}"));
     true
@@ -184,7 +189,7 @@ async fn begin(scene: &Arc<Scene>, host: NodeId, dice: &Dice) -> Option<Result<B
     )
 }
 
-/// What a custodian's tool looks at before a share leaves it.
+/// The checks that a custodian's tool makes before it releases a share.
 fn trusted(scene: &Scene, begun: &Begun) -> bool {
     let Some(lineage) = scene.eye.get().map(|eye| eye.lineage) else { return false };
     let now = UnixMs(crate::test_cluster::GENESIS_TIME.0 + scene.trace.elapsed().as_millis() as u64);
@@ -193,11 +198,11 @@ fn trusted(scene: &Scene, begun: &Begun) -> bool {
     chain.is_ok_and(|chain| begun.signed.trusted(&chain, begun.mandate.as_ref(), &Lineage(lineage.0), now).is_ok())
 }
 
-/// Somebody with a share, on their way to a ceremony.
+/// A custodian who takes part in an unseal ceremony.
 struct Custodian<'a> {
     scene: &'a Arc<Scene>,
     holder: usize,
-    /// Whose shares the ceremony is for.
+    /// The share set that the ceremony needs.
     sharing: &'a Sharing,
     begun: &'a Begun,
     dice: &'a Dice,
@@ -217,10 +222,10 @@ impl Custodian<'_> {
     }
 
     fn share(&self) -> Share {
-        self.sharing.share(self.holder).expect("only holders come")
+        self.sharing.share(self.holder).expect("only shareholders take part")
     }
 
-    /// The share that they were dealt, in order.
+    /// Submits the custodian's valid share.
     async fn brings_the_share(&self) -> Option<Result<Offered, Error>> {
         let (id, index) = (self.key().id(), self.index());
         let share = self.sharing.true_share(index);
@@ -237,7 +242,8 @@ impl Custodian<'_> {
         answer
     }
 
-    /// A share of random bytes, the right one for another ceremony, somebody else's, one of another sharing, or one twice.
+    /// Submits a share that must be refused: random bytes, one encrypted for another ceremony, another custodian's, one
+    /// of another share set, or a duplicate.
     async fn brings_something_bad(&self) {
         let index = self.index();
         let other_share = self.scene.other_share(&self.sharing.id, self.holder);
@@ -245,14 +251,14 @@ impl Custodian<'_> {
             0 => ("a share of random bytes", self.holder, self.ask(&self.forged(), self.key(), index)),
             1 => {
                 let old = CeremonyKey { incarnation: self.key().incarnation + 1, ..self.key().clone() };
-                ("a share that was sealed for another ceremony", self.holder, self.ask(&self.share(), &old, index))
+                ("a share encrypted for another ceremony", self.holder, self.ask(&self.share(), &old, index))
             }
             2 => {
                 let other = self.sharing.neighbour(self.holder);
-                ("somebody else's share", other, self.ask(&self.share(), self.key(), index))
+                ("another custodian's share", other, self.ask(&self.share(), self.key(), index))
             }
             3 if let Some(old) = &other_share => {
-                ("a share that opens nothing now", self.holder, self.ask(old, self.key(), index))
+                ("a share of another share set", self.holder, self.ask(old, self.key(), index))
             }
             _ => return self.brings_it_twice().await,
         };
@@ -261,20 +267,20 @@ impl Custodian<'_> {
         }
     }
 
-    /// The second time it is refused, if the first was accepted in the same ceremony.
+    /// Submits the share twice. If the ceremony accepted it the first time, it must refuse the second.
     async fn brings_it_twice(&self) {
         if let Some(Ok(first)) = self.brings_the_share().await
             && !first.progress.complete
         {
             let again = self.offer(self.holder, self.ask(&self.share(), self.key(), self.index())).await;
             if let Some(answer) = again {
-                self.scene.invariants.threshold.bad("a share that was brought before", &answer);
+                self.scene.invariants.threshold.bad("a duplicate share", &answer);
             }
         }
     }
 
     fn forged(&self) -> Share {
-        let mut payload = self.sharing.payload(self.holder).expect("only holders come").clone();
+        let mut payload = self.sharing.payload(self.holder).expect("only shareholders take part").clone();
         let end = payload.len() - 32;
         payload[end..].copy_from_slice(&self.dice.bytes::<32>());
         Share::from_payload(&payload).expect("the form of a share")
@@ -290,7 +296,7 @@ impl Custodian<'_> {
         OfferShareRequest { ceremony: self.key().id(), index, sealed_share, shown: Shown { proof, presence } }
     }
 
-    /// Brings it to whichever node is at hand.
+    /// Sends the share to the ceremony's host, or to a random node.
     async fn offer(&self, bearer: usize, req: OfferShareRequest) -> Option<Result<Offered, Error>> {
         let lives = self.scene.cluster.lives();
         let node = if self.dice.once_in(2) { self.begun.progress.host } else { self.dice.pick(&lives)?.id };

@@ -1,5 +1,5 @@
-//! What a seed decides before anything happens: how large the cluster is, how it is configured, how much is asked of it,
-//! and which faults strike when. Each seed switches off a random part of the faults and draws the rest from wide ranges
+//! The plan of a run: what its seed decides up front. That is the cluster's size and configuration, the load, and the
+//! schedule of faults. Each seed disables a random subset of the fault kinds, and draws parameters from wide ranges
 //! (Groce and others, "Swarm testing", 2012).
 
 use crate::dice::Dice;
@@ -7,67 +7,67 @@ use claviger_server::Timings;
 use std::fmt;
 use std::time::Duration;
 
-/// What can go wrong, and does so at an hour of the plan.
+/// A kind of fault that a plan can schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// The leader is cut off, both ways.
+    /// The leader is partitioned from all other nodes.
     IsolateLeader,
-    /// A random minority is cut off, both ways.
+    /// A random minority is partitioned from all other nodes.
     Partition,
-    /// One node hears nobody, or nobody hears it.
+    /// One node can only send, or only receive.
     OneWay,
-    /// A chain: each node reaches only its neighbours.
+    /// The nodes form a chain, in which each reaches only its neighbours.
     ConfigChain,
-    /// What Raft says to one node and what it says comes to nothing; everything else passes.
+    /// All Raft frames from and to one node are dropped. Other frames pass.
     RaftMuted,
-    /// One direction is slow.
+    /// One link is slow in one direction.
     SlowLink,
-    /// Many frames are lost, late and doubled.
+    /// Many frames are lost, delayed and duplicated.
     Storm,
-    /// The far nodes are cut off from all others.
+    /// The remote region is partitioned from all other nodes.
     FarCut,
-    /// Transfers of snapshots are cut in the middle.
+    /// Links are cut during snapshot transfers.
     SnapshotCuts,
-    /// Whoever sends a snapshot or takes one in loses its power in the middle, and a bit of what had come may flip.
+    /// The sender or receiver of a snapshot crashes during the transfer, or a bit of the staged snapshot flips.
     SnapshotBlows,
-    /// One node loses its power.
+    /// One node loses power.
     CrashOne,
-    /// A majority loses its power at once.
+    /// A majority loses power at once.
     CrashMajority,
-    /// Everybody does.
+    /// All nodes lose power at once.
     CrashAll,
-    /// A process is stopped, and goes on late.
+    /// A process is paused, and later resumed.
     Stop,
-    /// A process is short of processors: its tasks wait between their steps.
+    /// A process is short of processor time: its tasks are delayed between their steps.
     Starve,
-    /// A calendar is set forward or back.
+    /// One wall clock jumps forward or back.
     ClockJump,
-    /// Writes of one node take long.
+    /// The disk of one node is slow.
     SlowDisk,
     /// One write of one node fails.
     WriteFails,
     /// The disk of one node is full for a while.
     DiskFull,
-    /// Something on the disk of one node is damaged while it is off.
+    /// The disk of one node is corrupted while the node is down.
     Damage,
     /// The disk of one node is wiped.
     Wipe,
-    /// The disk of one node is put back to what it was a while before, whole or its tables alone.
+    /// The disk of one node, or only its tables, is rolled back to an earlier image.
     OldDisk,
     /// A bit flips in the memory of one node.
     Stray,
-    /// Somebody seals one node.
+    /// An operator seals one node.
     SealOne,
-    /// Somebody seals the region.
+    /// An operator seals all nodes.
     SealAll,
-    /// The lead is handed over.
+    /// An operator transfers the leadership.
     Transfer,
-    /// The calendars of all nodes leap ahead, and return.
+    /// All wall clocks jump forward, and later back.
     BadTimeSource,
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds. Plans are drawn in this order, so reordering changes the run of every seed.
     pub const ALL: [Kind; 27] = [
         Kind::IsolateLeader,
         Kind::Partition,
@@ -98,7 +98,7 @@ impl Kind {
         Kind::BadTimeSource,
     ];
 
-    /// Whether a node is lost to it for good: at most a minority may be.
+    /// True if the fault loses a node permanently. At most a minority may be lost.
     pub fn is_final(self) -> bool {
         matches!(self, Kind::Damage | Kind::Wipe | Kind::OldDisk | Kind::Stray)
     }
@@ -110,106 +110,107 @@ impl fmt::Display for Kind {
     }
 }
 
-/// One fault.
+/// One scheduled fault.
 #[derive(Clone, Copy, Debug)]
 pub struct Fault {
-    /// Its number in the plan, which it keeps when others are left out.
+    /// Its number in the plan. The number stays the same when other faults are skipped.
     pub number: usize,
-    /// When it strikes, since the load began.
+    /// When it starts, measured from the start of the load.
     pub at: Duration,
-    /// How long it lasts, where it lasts.
+    /// How long it lasts. Some kinds ignore this.
     pub lasts: Duration,
-    /// What it is.
+    /// Its kind.
     pub kind: Kind,
 }
 
-/// How people and strangers behave.
+/// How operators, custodians and the attacker behave.
 #[derive(Clone, Copy, Debug)]
 pub struct Manners {
-    /// Once in so many, a custodian brings a bad, old or doubled share first; never when 0.
+    /// One custodian in this many first submits an invalid, old or duplicate share. 0 means never.
     pub bad_share_once_in: u64,
-    /// Once in so many, a custodian walks away half-way; never when 0.
+    /// One custodian in this many walks away from a ceremony. 0 means never.
     pub leaves_once_in: u64,
     /// Whether two operators begin ceremonies at different nodes at once.
     pub two_operators: bool,
-    /// Whether somebody has stolen a node's certificate.
+    /// Whether an attacker has stolen a node's certificate.
     pub stranger: bool,
-    /// Longest that people need to notice a sealed node, in milliseconds.
+    /// The longest that an operator takes to notice a sealed node, in milliseconds.
     pub attention_ms: u64,
 }
 
 /// Everything that a seed decides.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Which.
+    /// The seed.
     pub seed: u64,
-    /// Nodes that found the cluster: 3 to 5. As many vote at any time, or more.
+    /// The number of initial nodes: 3 to 5. At least this many are voters at any time.
     pub nodes: u64,
-    /// Whether every node has an HSM, which may open it.
+    /// Whether every node has an HSM that can unseal it.
     pub hsms: bool,
-    /// Whether it may take custodians and an HSM to open the cluster.
+    /// Whether unsealing may be set to require both custodians and an HSM.
     pub both: bool,
-    /// Whether open nodes open each other.
+    /// Whether open nodes unseal their peers.
     pub by_peers: bool,
-    /// Nodes that come later, each in the place of another unless the cluster grows.
+    /// The number of nodes that join later. Each replaces a voter, unless the cluster grows.
     pub newcomers: u64,
-    /// Nodes of another region, which join and never vote. They come last, by their numbers.
+    /// The number of nodes in a remote region. They join as learners, and have the highest ids.
     pub far: u64,
-    /// How much longer a frame takes to the other region, in microseconds.
+    /// The extra latency to the remote region, in microseconds.
     pub far_us: u64,
-    /// Whether some of them come beside those who vote, and voters may go later with nobody in their place.
+    /// Whether newcomers may become additional voters. Voters may then be removed later without a replacement.
     pub grows: bool,
-    /// Once in so many, a host that was off comes back at another address; never when 0.
+    /// After one crash in this many, the node restarts at a new address. 0 means never.
     pub moves_once_in: u64,
-    /// Shares that there are.
+    /// The number of shares.
     pub custodians: u8,
-    /// Shares that open.
+    /// The number of shares needed to unseal.
     pub threshold: u8,
-    /// Groups of clients; those of one group share keys.
+    /// The number of client groups. The clients of a group share their keys.
     pub groups: u64,
-    /// Clients of a group: at most four.
+    /// At most four.
     pub group: u64,
-    /// Keys of a group.
+    /// Two to four.
     pub keys: u64,
     /// Longest pause between two calls of a client, in milliseconds.
     pub pause_ms: u64,
-    /// Longest that a client waits for one answer, in milliseconds.
+    /// The longest timeout of a client's call, in milliseconds.
     pub patience_ms: u64,
-    /// Once in so many answers is lost on its way to its client; never when 0.
+    /// One response in this many is lost on its way to the client. 0 means never.
     pub answer_lost_once_in: u64,
-    /// Raft's, and how often checkpoints and ticks come.
+    /// Raft's timings, and the intervals of checkpoints and ticks.
     pub timings: Timings,
     /// Longest that one step of a request waits for the cluster.
     pub request_wait: Duration,
-    /// Whether audit pages are synced before answers.
+    /// Whether audit records are synced before the response is sent.
     pub strict_audit: bool,
-    /// Frames lost and late all the time: once in so many.
+    /// The baseline rate of network faults: one frame in this many is lost. Delays and duplicates derive from it. 0
+    /// means never.
     pub weather_once_in: u64,
-    /// Most that a hop takes, in microseconds.
+    /// The highest baseline one-way latency, in microseconds.
     pub hop_us_max: u64,
-    /// Most that a write takes, in microseconds.
+    /// The highest baseline latency of a disk write, in microseconds.
     pub disk_us_max: u64,
-    /// What every write and every sync takes besides, in microseconds: also in calm. 0 for most seeds.
+    /// Extra latency of every write and sync, in microseconds, even after faults end. 0 for most seeds.
     pub sync_us: u64,
-    /// Bytes that pass from node to node in a millisecond, also in calm; any number when 0, as for most seeds.
+    /// The bandwidth of each link, even after faults end. 0, as for most seeds, means unlimited.
     pub link_bytes_per_ms: u64,
-    /// Most that clocks gain or lose, in millionths.
+    /// The highest clock drift, in parts per million.
     pub drift_ppm_max: u64,
-    /// Whether nodes begin with the first release, and get this one when they start again.
+    /// Whether the initial nodes start at the first feature level, and upgrade when they restart.
     pub upgrade: bool,
-    /// People.
+    /// How operators, custodians and the attacker behave.
     pub manners: Manners,
     /// How long load and faults last.
     pub length: Duration,
-    /// In order of time.
+    /// The faults, in order of time.
     pub faults: Vec<Fault>,
 }
 
-/// How long load and faults last when nobody says otherwise: with founding and calm more than ten minutes.
+/// The default duration of load and faults. With initialization and the liveness phase, a run lasts over ten minutes.
 pub const LENGTH: Duration = Duration::from_secs(600);
 
 impl Plan {
-    /// The plan of a seed.
+    /// Draws the plan for `seed`.
     pub fn of(seed: u64) -> Plan {
         let dice = Dice::of(seed, "plan");
         let nodes = *dice.pick(&[3, 3, 3, 4, 5, 5]).expect("not empty");
@@ -248,7 +249,7 @@ impl Plan {
             grows: Dice::of(seed, "growth").once_in(2),
             moves_once_in: *Dice::of(seed, "moves").pick(&[0, 0, 1, 4]).expect("not empty"),
         };
-        // A newcomer's HSM has no slot, and could be all that is left.
+        // A newcomer's HSM has no slot, and the newcomer could be the only survivor.
         plan.both = plan.hsms && plan.newcomers == 0 && Dice::of(seed, "custodians and HSMs").once_in(2);
         plan.draw_hosts(&Dice::of(seed, "slow disks"), &Dice::of(seed, "thin links"));
         let region = Dice::of(seed, "far nodes");
@@ -263,7 +264,8 @@ impl Plan {
         plan
     }
 
-    /// Slow disks for a third of all clusters, and thin links for a third. Faults pass; these stay until the end of a run.
+    /// Gives a third of all clusters slow disks, and a third low bandwidth. Unlike faults, these last for the whole
+    /// run.
     fn draw_hosts(&mut self, disks: &Dice, links: &Dice) {
         if disks.once_in(3) {
             self.sync_us = disks.spread(2_000, self.timings.heartbeat_ms * 400);
@@ -273,22 +275,22 @@ impl Plan {
         }
     }
 
-    /// A second region for a third of all clusters.
+    /// Gives a third of all clusters a remote region.
     fn draw_far(&mut self, dice: &Dice) {
-        // Their HSMs have no slots.
+        // The HSMs of remote nodes have no slots.
         if dice.once_in(3) && !self.both {
             (self.far, self.far_us) = (dice.roll(1..4), dice.spread(20_000, 150_000));
-            // Each piece of a snapshot takes a round trip.
+            // Each snapshot chunk takes a round trip.
             self.timings.snapshot_chunk_bytes = self.timings.snapshot_chunk_bytes.max(4_000);
         }
     }
 
-    /// The number of the last node that the plan names.
+    /// The highest node id in the plan.
     pub fn last_node(&self) -> u64 {
         self.nodes + self.newcomers + self.far
     }
 
-    /// The same cluster, and nothing that goes wrong by itself. `hsms`: whether every node has an HSM.
+    /// The same cluster without any random faults. `hsms` says whether every node has an HSM.
     pub fn in_fair_weather(self, hsms: bool) -> Plan {
         let manners = Manners {
             bad_share_once_in: 0,
@@ -321,7 +323,7 @@ impl Plan {
             |kind: &Kind| matches!(kind, Kind::SnapshotBlows | Kind::RaftMuted | Kind::FarCut | Kind::BadTimeSource);
         let drawn = Kind::ALL.into_iter().filter(|kind| !late(kind));
         let mut on: Vec<Kind> = drawn.filter(|_| dice.roll(0..5) < 3).collect();
-        // A disk lost for good is rare, and leaves the rest with less to lose.
+        // Permanent faults are enabled less often, because each leaves fewer nodes for other faults.
         on.retain(|kind| !kind.is_final() || dice.once_in(3));
         if on.is_empty() {
             on.push(Kind::CrashOne);
@@ -331,7 +333,7 @@ impl Plan {
         let last = self.length.as_millis() as u64 - 10_000;
         while at < last {
             let kind = *dice.pick(&on).expect("at least one");
-            // A disk that is lost must be out of the way when faults end.
+            // The cluster must have dealt with a lost disk before the faults end.
             let kind = if kind.is_final() && at + 60_000 > last { Kind::CrashOne } else { kind };
             let lasts = Duration::from_millis(dice.spread(200, 70_000));
             faults.push(Fault { number: faults.len(), at: Duration::from_millis(at), lasts, kind });
@@ -340,7 +342,7 @@ impl Plan {
         faults
     }
 
-    /// These have dice of their own: a seed's other faults stay what they were.
+    /// Adds `count` faults of one kind. They use their own generator, so the seed's other faults do not change.
     fn draw_late(&mut self, kind: Kind, count: u64, longest_ms: u64, dice: &Dice) {
         let last = self.length.as_millis() as u64 - 60_000;
         for _ in 0..count {
@@ -351,7 +353,7 @@ impl Plan {
         self.faults.sort_by_key(|fault| fault.at);
     }
 
-    /// How many nodes may be lost for good.
+    /// How many voters may be lost permanently.
     pub fn may_lose(&self) -> u64 {
         (self.nodes - 1) / 2
     }
@@ -360,7 +362,7 @@ impl Plan {
 fn timings(dice: &Dice) -> Timings {
     let heartbeat_ms = dice.spread(80, 400);
     let election_min_ms = heartbeat_ms * dice.roll(3..6);
-    // Half of all clusters let go of their log so soon that whoever was away needs a snapshot.
+    // Half of all clusters purge their log so early that a node that was down needs a snapshot.
     let (snapshots, kept) = if dice.once_in(2) { (40, 8) } else { (1_000, 200) };
     Timings {
         heartbeat_ms,
@@ -374,7 +376,7 @@ fn timings(dice: &Dice) -> Timings {
     }
 }
 
-/// How much of the log is kept for those who lag, in entries and in bytes, and how small a snapshot is cut.
+/// Draws how much log is kept for lagging followers, in entries and in bytes, and the size of snapshot chunks.
 fn kept(timings: Timings, dice: &Dice) -> Timings {
     let bytes = if dice.once_in(2) { dice.spread(4 << 10, 4 << 20) } else { 64 << 20 };
     Timings {

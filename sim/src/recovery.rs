@@ -1,6 +1,8 @@
-//! The survivor: at the end of some runs most nodes are lost, and one goes on, by a mandate of the custodians, in the next generation: alone,
-//! or with others that are left. Then one of those that were lost comes back, and must hear that it has left. Or custodians were told of two
-//! nodes, each for itself, that it is all that is left: when the two meet, neither may go on.
+//! Recovery from the loss of a quorum. At the end of some runs most nodes are lost. One survivor starts the next
+//! generation under a mandate of the custodians, alone or with other survivors. Then a lost node returns, and must
+//! learn that it was removed.
+//!
+//! In the split-brain scenario, custodians recover two nodes separately. When the two meet, both must stop.
 
 use crate::api::{Errand, LOOK};
 use crate::dice::Dice;
@@ -19,16 +21,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest until it has.
+/// How long a survivor may take to start the next generation.
 const BEGINS_WITHIN: Duration = Duration::from_secs(600);
-/// Longest until a node has missed something that others have.
+/// How long to wait for a partitioned node to fall behind.
 const MISSES_WITHIN: Duration = Duration::from_secs(60);
-/// Nodes that stay with the one that goes on, at most.
+/// The most nodes that survive beside the one that recovers.
 const STAY_MAX: usize = 2;
-/// Longest until whoever comes back has heard of it.
+/// How long a node may take to learn of the new generation, or of a rival one.
 const HEARD_WITHIN: Duration = Duration::from_secs(120);
 
-/// Once in a while, all but one of the nodes that are up to date are lost. Whether that happened.
+/// In a third of all runs, loses the quorum and recovers from an up-to-date survivor. Returns true if it did.
 pub async fn one_goes_on_alone(scene: &Arc<Scene>) -> bool {
     let dice = scene.dice("heir");
     let cluster = &scene.cluster;
@@ -38,10 +40,10 @@ pub async fn one_goes_on_alone(scene: &Arc<Scene>) -> bool {
     if let Some(last) = left.last() {
         misses_something(scene, survivor, *last).await;
     }
-    scene.trace.tell(0, &format!("node {survivor} is left, with {left:?}"));
+    scene.trace.tell(0, &format!("node {survivor} survives, together with {left:?}"));
     for id in cluster.all().into_iter().filter(|id| *id != survivor && !left.contains(id)) {
-        // Whoever was off when the survivor joined, and knows none but those who are lost, can hear of nothing any more. Nor can
-        // one that was never let in: it has nothing to leave.
+        // A node that was down when the survivor joined knows only lost nodes, so it can never learn of the recovery. A
+        // node that never joined has no cluster to be removed from.
         let knows = cluster.life(id).is_some_and(|life| {
             let ledger = life.node.ledger();
             ledger.lineage().is_some() && ledger.address(survivor).is_some()
@@ -57,7 +59,7 @@ pub async fn one_goes_on_alone(scene: &Arc<Scene>) -> bool {
         let others = stay.iter().copied().chain([survivor]).filter(|id| id != shorter).collect();
         refuses_one_with_more(scene, *shorter, survivor, others).await;
     }
-    // They follow from now on, and are never promoted again.
+    // The other survivors are learners from now on, and are never promoted again.
     cluster.seat(survivor, true);
     for node in &stay {
         cluster.seat(*node, false);
@@ -67,8 +69,8 @@ pub async fn one_goes_on_alone(scene: &Arc<Scene>) -> bool {
     true
 }
 
-/// Others that are left beside a node, in half of all runs: too few to vote, and nodes that only follow. None before the cluster can let
-/// them stay.
+/// In half of all cases, picks further survivors: learners, and too few voters for a quorum. Picks none if the
+/// cluster's feature level does not let them stay.
 fn who_is_left(scene: &Scene, survivor: NodeId) -> Vec<NodeId> {
     let (dice, cluster) = (scene.dice("who is left"), &scene.cluster);
     let Some(life) = cluster.life(survivor).filter(|_| dice.once_in(2)) else { return Vec::new() };
@@ -92,7 +94,7 @@ fn who_is_left(scene: &Scene, survivor: NodeId) -> Vec<NodeId> {
     others
 }
 
-/// A node that is left has not heard of the last changes.
+/// Partitions `lagging` until its log is shorter than the survivor's.
 async fn misses_something(scene: &Scene, survivor: NodeId, last: NodeId) {
     let (cluster, since) = (&scene.cluster, scene.trace.elapsed());
     for id in cluster.all() {
@@ -104,8 +106,8 @@ async fn misses_something(scene: &Scene, survivor: NodeId, last: NodeId) {
     }
 }
 
-/// The one with the longest log, which goes on, and those that stay with it. Of several, it is the leader that has lost its voters: no
-/// other one may go on while that leads.
+/// Splits the survivors into the one with the longest log, which recovers, and the rest. A leader wins a tie, because
+/// no other node may recover while it still leads.
 fn longest_first(scene: &Scene, survivor: NodeId, left: Vec<NodeId>) -> (NodeId, BTreeSet<NodeId>) {
     let mut all: BTreeSet<NodeId> = left.into_iter().chain([survivor]).collect();
     let leads = |id: NodeId| scene.cluster.life(id).is_some_and(|life| life.node.ledger().status().leader == Some(id));
@@ -119,7 +121,7 @@ fn log_end(scene: &Scene, id: NodeId) -> Option<LogPlace> {
     scene.cluster.life(id)?.node.ledger().log_end()
 }
 
-/// A node with less of the log asks to go on with one that has more: what only that one has would be lost.
+/// Checks that a node refuses to recover together with one that has a longer log, whose extra entries would be lost.
 async fn refuses_one_with_more(scene: &Arc<Scene>, shorter: NodeId, longer: NodeId, stay: BTreeSet<NodeId>) {
     if log_end(scene, shorter) >= log_end(scene, longer) {
         return;
@@ -130,29 +132,30 @@ async fn refuses_one_with_more(scene: &Arc<Scene>, shorter: NodeId, longer: Node
     let begun =
         errand.run(shorter, |life, ctx| Box::pin(async move { life.node.unsealer().begin_recovery(ctx, req).await }));
     let begun = matches!(begun.await.answer, Some(Ok(_)));
-    // An entry of a lost leader may still have been on its way, and made the two equal.
+    // An entry from the lost leader may still have been in flight, and made the logs equal.
     let is_shorter = log_end(scene, shorter) < log_end(scene, longer);
     scene.board.expect(Invariant::MemberList, !(begun && is_shorter), || {
-        format!("node {shorter} asks to go on with node {longer}, which has more of the log")
+        format!("node {shorter} starts a recovery with node {longer}, which has a longer log")
     });
 }
 
-/// Somebody who was lost comes back after all, on its own disk.
+/// Restarts a lost node on its old disk, and checks that it learns that it was removed.
 pub async fn another_comes_back(scene: &Arc<Scene>) {
     let (dice, cluster) = (scene.dice("revenant"), &scene.cluster);
     let Some(back) = dice.pick(&cluster.may_come_back()).copied() else { return };
-    scene.trace.tell(back.0, "comes back");
+    scene.trace.tell(back.0, "returns after the recovery");
     cluster.comes_back(back);
     let since = scene.trace.elapsed();
     while cluster.is_back(back) && scene.trace.elapsed() - since < HEARD_WITHIN {
         tokio::time::sleep(LOOK).await;
     }
     scene.board.expect(Invariant::MemberList, !cluster.is_back(back), || {
-        format!("node {back} does not hear that it has left")
+        format!("node {back} does not learn that it was removed")
     });
 }
 
-/// Two nodes that do not reach each other are each taken for all that is left.
+/// In a third of all cases, recovers two partitioned nodes separately, and checks that both stop when the partition
+/// heals.
 pub async fn two_go_on_alone(scene: &Arc<Scene>) {
     let (dice, cluster) = (scene.dice("two heirs"), &scene.cluster);
     let mut alive = cluster.sound();
@@ -161,7 +164,7 @@ pub async fn two_go_on_alone(scene: &Arc<Scene>) {
     let Some(before) = cluster.generation(one).filter(|before| cluster.generation(other) == Some(*before)) else {
         return;
     };
-    scene.trace.tell(0, &format!("nodes {one} and {other} are each taken for all that is left"));
+    scene.trace.tell(0, &format!("nodes {one} and {other} are each recovered as the only survivor"));
     for id in cluster.all().into_iter().filter(|id| ![one, other].contains(id)) {
         cluster.is_gone(id).await;
     }
@@ -174,9 +177,9 @@ pub async fn two_go_on_alone(scene: &Arc<Scene>) {
     while !met() && scene.trace.elapsed() - since < HEARD_WITHIN {
         tokio::time::sleep(LOOK).await;
     }
-    scene
-        .board
-        .expect(Invariant::MemberList, met(), || format!("nodes {one} and {other} both go on in one generation"));
+    scene.board.expect(Invariant::MemberList, met(), || {
+        format!("nodes {one} and {other} do not both stop after a split-brain recovery")
+    });
 }
 
 async fn begins_alone(scene: &Arc<Scene>, survivor: NodeId, before: u64, dice: &Dice) {
@@ -186,32 +189,34 @@ async fn begins_alone(scene: &Arc<Scene>, survivor: NodeId, before: u64, dice: &
 async fn begins(scene: &Arc<Scene>, survivor: NodeId, stay: BTreeSet<NodeId>, before: u64, dice: &Dice) {
     let (cluster, since) = (&scene.cluster, scene.trace.elapsed());
     cluster.inherits(survivor);
-    // It is off in between.
+    // The node restarts during the recovery, and has no generation while it is down.
     while cluster.generation(survivor).is_none_or(|now| now == before) && scene.trace.elapsed() - since < BEGINS_WITHIN
     {
         Asking { stay: stay.clone(), ..Asking::of(scene, survivor, dice) }.goes_on().await;
         tokio::time::sleep(LOOK).await;
     }
     let begun = cluster.generation(survivor) == Some(before + 1);
-    scene.board.expect(Invariant::Liveness, begun, || format!("node {survivor} begins no generation with {stay:?}"));
+    scene.board.expect(Invariant::Liveness, begun, || {
+        format!("node {survivor} does not start a new generation with {stay:?}")
+    });
 }
 
-/// A node that asks for a mandate, as its people see it.
+/// The operator and the custodians who give a survivor its mandate.
 pub struct Asking<'a> {
     scene: &'a Arc<Scene>,
     survivor: NodeId,
-    /// Members that stay with it.
+    /// The members that stay with the survivor.
     stay: BTreeSet<NodeId>,
     dice: &'a Dice,
 }
 
 impl<'a> Asking<'a> {
-    /// Asked by that node.
+    /// A ceremony for `survivor` alone.
     pub fn of(scene: &'a Arc<Scene>, survivor: NodeId, dice: &'a Dice) -> Self {
         Asking { scene, survivor, stay: BTreeSet::new(), dice }
     }
 
-    /// One attempt, as far as it comes: a node that is off, or has its mandate already, is waited for.
+    /// Makes one attempt to collect the mandate. It collects nothing if the node is down or already has one.
     pub async fn goes_on(&self) {
         let Some(life) = self.life() else { return };
         if let Some(mandate) = life.node.ledger().recovery_grant() {
@@ -250,9 +255,9 @@ impl<'a> Asking<'a> {
         self.scene.cluster.life(self.survivor)
     }
 
-    /// Whose shares count, as the node proves it.
+    /// The share set that the node's config chain names.
     fn sharing(&self, recovery: &Recovery) -> Arc<Sharing> {
-        self.scene.sharing(&recovery.proof.links.last().expect("a founded cluster").header.custodians)
+        self.scene.sharing(&recovery.proof.links.last().expect("an initialized cluster").header.custodians)
     }
 
     fn ask(&self, holder: usize, recovery: &Recovery) -> RecoveryConsentRequest {
@@ -272,7 +277,7 @@ impl<'a> Asking<'a> {
         given.await.answer
     }
 
-    /// A signature with a flipped bit, or somebody else's, counts for nothing.
+    /// Submits a consent with a corrupt signature, or that of another custodian, and checks that it is refused.
     async fn lies(&self, holder: usize, recovery: &Recovery) {
         let signer = if self.dice.once_in(2) { self.sharing(recovery).neighbour(holder) } else { holder };
         let mut req = self.ask(signer, recovery);
@@ -282,22 +287,23 @@ impl<'a> Asking<'a> {
             req.consent.signature = Signature(bytes);
         }
         if let Some(answer) = self.consents(holder, req).await {
-            self.scene.board.expect(Invariant::Threshold, answer.is_err(), || "a false consent was counted".into());
+            self.scene.board.expect(Invariant::Threshold, answer.is_err(), || "an invalid consent was accepted".into());
         }
     }
 
-    /// The answer to the last signature rarely comes: the node ends with it. What it starts again with tells.
+    /// Checks that the mandate which the node restarted with has enough consents. The response to the last consent
+    /// rarely arrives, because the node exits on it.
     fn is_of_enough(&self, mandate: &SignedRecoveryGrant) {
         let (signed, threshold) = (mandate.consents.len(), self.scene.sharing(&name_of(&mandate.custodians)).threshold);
         self.scene.board.expect(Invariant::Threshold, signed >= threshold, || {
-            format!("node {} goes on alone by a mandate of {signed}; {threshold} are needed", self.survivor)
+            format!("node {} recovers with {signed} consents; {threshold} are needed", self.survivor)
         });
     }
 
     fn is_enough(&self, recovery: &Recovery) {
         let (signed, threshold) = (recovery.gathering.signed().signed.len(), self.sharing(recovery).threshold);
         self.scene.board.expect(Invariant::Threshold, recovery.given == (signed >= threshold), || {
-            format!("a mandate of {signed} is given: {}; {threshold} are needed", recovery.given)
+            format!("a mandate with {signed} consents has given={}; {threshold} are needed", recovery.given)
         });
     }
 }

@@ -1,5 +1,5 @@
-//! Whoever changes the members: gives tickets, lets newcomers vote in the place of others or beside them, and retires those
-//! that go. One change after the other, at hours of their own, while everything else goes wrong as planned.
+//! Membership workload. An operator issues join tickets, promotes newcomers in place of voters or beside them, and
+//! retires old nodes. The changes happen one after the other, at random times, during the planned faults.
 
 use crate::api::{Errand, LOOK};
 use crate::dice::Dice;
@@ -27,13 +27,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of a node that never comes.
+/// The id of a node that never joins.
 const NOBODY: u64 = 1_000;
-/// Longest that a newcomer shows a ticket which is not its own.
+/// How long a newcomer tries to join with an invalid ticket.
 const IN_VAIN: Duration = Duration::from_secs(30);
 
-/// Has the nodes of the other region join. Then it replaces one node after the other, as long as there are newcomers and time; or
-/// has the cluster grow, and sometimes become smaller again.
+/// Joins the nodes of the remote region. Then each newcomer replaces a voter or becomes an additional one, while the
+/// load lasts. A cluster that has grown sometimes shrinks again.
 pub async fn replace_some(scene: Arc<Scene>) {
     join_far(&scene).await;
     let (dice, growth) = (scene.dice("registrar"), scene.dice("growth of members"));
@@ -48,7 +48,7 @@ pub async fn replace_some(scene: Arc<Scene>) {
     while scene.cluster.counted().len() as u64 > scene.plan.nodes && growth.once_in(2) {
         tokio::time::sleep(Duration::from_millis(growth.roll(5_000..60_000))).await;
         let gone = old(&scene, &growth);
-        // It does not matter who came last.
+        // A removal does not use `newcomer`.
         let change = Change { scene: &scene, newcomer: gone, old: gone, beside: false, dice: &growth };
         if change.goes().await.is_none() {
             return;
@@ -68,30 +68,30 @@ async fn join_far(scene: &Arc<Scene>) {
     }
 }
 
-/// Somebody who votes: one who is lost, if there is one and the dice want it.
+/// Picks a voter to replace or remove. It prefers one that is lost.
 fn old(scene: &Scene, dice: &Dice) -> NodeId {
     let (voters, lost) = (scene.cluster.counted(), scene.cluster.lost());
     let gone: Vec<NodeId> = voters.iter().copied().filter(|node| lost.contains(node)).collect();
     let from = if gone.is_empty() || dice.once_in(3) { &voters } else { &gone };
-    *dice.pick(from).expect("somebody votes")
+    *dice.pick(from).expect("a cluster has voters")
 }
 
-/// One replacement on its way.
+/// A membership change in progress.
 struct Change<'a> {
     scene: &'a Arc<Scene>,
     newcomer: NodeId,
     old: NodeId,
-    /// Whether the newcomer votes beside the old one, and not in its place.
+    /// True if the newcomer becomes an additional voter. False if it replaces `old`.
     beside: bool,
     dice: &'a Dice,
 }
 
 impl Change<'_> {
-    /// None when the run is over before it has happened.
+    /// Joins and promotes the newcomer, and usually retires the voter that it replaces. `None` if the load ends first.
     async fn happens(&self) -> Option<()> {
         let (cluster, new, old) = (&self.scene.cluster, self.newcomer, self.old);
-        let how = if self.beside { "beside" } else { "in the place of" };
-        self.scene.trace.tell(0, &format!("node {new} is to come {how} node {old}"));
+        let how = if self.beside { "beside" } else { "in place of" };
+        self.scene.trace.tell(0, &format!("node {new} will join {how} node {old}"));
         self.joins().await?;
         self.falls().await;
         self.votes().await?;
@@ -107,7 +107,7 @@ impl Change<'_> {
         if self.dice.once_in(4) { Some(()) } else { self.leaves().await }
     }
 
-    /// The newcomer is let in, and does not vote yet.
+    /// Joins the newcomer as a learner.
     async fn joins(&self) -> Option<()> {
         let new = self.newcomer;
         let ticket = self.ticket(new, TICKET_MS_MAX).await?;
@@ -118,20 +118,20 @@ impl Change<'_> {
         Some(())
     }
 
-    /// Somebody goes, and nobody comes for it.
+    /// Removes a voter without a replacement.
     async fn goes(&self) -> Option<()> {
         let old = self.old;
-        self.scene.trace.tell(0, &format!("node {old} is to go"));
+        self.scene.trace.tell(0, &format!("node {old} will be removed"));
         self.votes_no_more().await?;
         self.until(|status, _| seat(status, old) != Some(true)).await?;
         self.scene.cluster.seat(old, false);
-        self.scene.trace.tell(0, &format!("node {old} votes no more"));
+        self.scene.trace.tell(0, &format!("node {old} is no longer a voter"));
         self.leaves().await
     }
 
     async fn leaves(&self) -> Option<()> {
         let (cluster, old) = (&self.scene.cluster, self.old);
-        // Half of those that go are dead already.
+        // In half of all cases, crash the node before it is retired.
         if self.dice.once_in(2) {
             cluster.crash(old).await;
         }
@@ -139,7 +139,8 @@ impl Change<'_> {
         self.retired().await
     }
 
-    /// Once in a while it comes with a ticket that is not its own, that is over, or that nobody gave: it is not let in.
+    /// Sometimes the newcomer first tries a ticket that is for another node, has expired, or is forged. It must not be
+    /// admitted.
     async fn knocks_in_vain(&self, good: &str) -> Option<()> {
         let (cluster, dice) =
             (&self.scene.cluster, self.scene.dice(&format!("false tickets of node {}", self.newcomer)));
@@ -147,7 +148,7 @@ impl Change<'_> {
             0 => self.ticket(NodeId(NOBODY), TICKET_MS_MAX).await?,
             1 => {
                 let short = self.ticket(self.newcomer, 1).await?;
-                // By cluster time, which goes on at its own pace.
+                // Tickets expire by cluster time, which advances at its own pace.
                 let over = Ticket::from_text(&short).expect("it was written by a node").expires;
                 self.until(|status, _| status.revision.cluster_time >= over).await?;
                 short
@@ -158,7 +159,7 @@ impl Change<'_> {
             }
             _ => return Some(()),
         };
-        self.scene.trace.tell(self.newcomer.0, "knocks with a ticket that is not its own");
+        self.scene.trace.tell(self.newcomer.0, "tries to join with an invalid ticket");
         cluster.admit(self.newcomer, &ticket);
         let since = self.scene.trace.elapsed();
         while self.scene.trace.elapsed() - since < IN_VAIN {
@@ -167,15 +168,15 @@ impl Change<'_> {
         let known = |life: &Life| life.node.ledger().roster().is_some_and(|r| r.member(self.newcomer).is_some());
         let inside = cluster.lives().iter().find(|life| known(life)).map(|life| life.id);
         self.scene.board.expect(Invariant::MemberList, inside.is_none(), || {
-            format!("node {} was let in with a ticket that is not its own", self.newcomer)
+            format!("node {} joined with an invalid ticket", self.newcomer)
         });
-        // It is started again, and then with the true one.
+        // Restart it with the valid ticket.
         cluster.admit(self.newcomer, good);
         cluster.crash(self.newcomer).await;
         Some(())
     }
 
-    /// Asks until there is a ticket: one that nobody hears of any more is nobody's.
+    /// Requests join tickets until a response arrives. A ticket whose response was lost is never used.
     async fn ticket(&self, node: NodeId, good_for_ms: u64) -> Option<String> {
         let req = JoinTicketRequest { node, good_for_ms };
         while !self.scene.is_over() {
@@ -194,7 +195,8 @@ impl Change<'_> {
         None
     }
 
-    /// Some newcomers fall when they have come in. Where others are lost it must not vote then.
+    /// Sometimes crashes the newcomer right after it has joined. If other voters are lost, it must then not be
+    /// promoted.
     async fn falls(&self) {
         if self.scene.dice(&format!("fall of node {}", self.newcomer)).once_in(3) {
             self.scene.cluster.crash(self.newcomer).await;
@@ -218,7 +220,7 @@ impl Change<'_> {
             let set = errand.run(self.somebody(), move |life, ctx| {
                 Box::pin(async move { life.node.membership().set_member_role(ctx, (asked, None)).await })
             });
-            if let Some(Ok(_)) = self.sound("a change of roles", set.await.answer) {
+            if let Some(Ok(_)) = self.sound("a role change", set.await.answer) {
                 self.most_can_vote(&before);
             }
             self.wait().await?;
@@ -226,7 +228,7 @@ impl Change<'_> {
         Some(())
     }
 
-    /// Of those who vote after a change that was made, most have lived while it was asked for.
+    /// Checks that a majority of the new voters was up at some time while the change was requested.
     fn most_can_vote(&self, before: &BTreeMap<NodeId, (u64, bool)>) {
         let after = self.scene.cluster.starts();
         let lived = |id: &NodeId| match (before.get(id), after.get(id)) {
@@ -237,11 +239,11 @@ impl Change<'_> {
         let Some(voters) = rosters.max_by_key(|roster| roster.epoch).map(|roster| roster.voters()) else { return };
         let lived = voters.iter().filter(|id| lived(id)).count();
         self.scene.board.expect(Invariant::MemberList, lived > voters.len() / 2, || {
-            format!("{lived} of {} can vote after a change of members", voters.len())
+            format!("{lived} of {} voters were up during a membership change", voters.len())
         });
     }
 
-    /// Retires the old one, and looks whether those listen to it that have confirmed.
+    /// Retires the old node, and checks that the members who confirmed this reject it.
     async fn retired(&self) -> Option<()> {
         let node = self.old;
         while !self.is_in_role(node, Role::Retired) {
@@ -262,8 +264,8 @@ impl Change<'_> {
         Some(())
     }
 
-    /// Whoever has the retired node's papers and disk, and the transaction key that it had, comes back with them; and finds
-    /// somebody who brings its batch in all the same.
+    /// An attacker has the retired node's certificate, disk and old transaction key, and proposes a batch with them.
+    /// Then the same batch is proposed with the certificate of a current member.
     async fn comes_back(&self) {
         let (cluster, old) = (&self.scene.cluster, self.old);
         let Some((batch, id, record)) = self.outdated() else { return };
@@ -280,12 +282,12 @@ impl Change<'_> {
         let accomplice = (life.id, life.node.ledger().disk_id().0);
         if let Some(other) = to.iter().find(|other| other.id != life.id) {
             let request = self.request(other, accomplice, &batch);
-            // What becomes of it is looked at on every node, as long as the run lasts.
+            // The monitor checks on every node, for the rest of the run, that the batch is not applied.
             let _ = propose_as(self.scene, cluster.papers(life.id), other.id, request).await;
         }
     }
 
-    /// A batch that writes one record, under the transaction key of the founding.
+    /// A batch that writes one record, signed with the cluster's first transaction key.
     fn outdated(&self) -> Option<(Bytes, TxnId, RecordKey)> {
         let life = self.scene.cluster.lives().into_iter().find(|life| life.node.is_open())?;
         let (view, eye) = (life.node.ledger().view(), self.scene.eye.get()?);
@@ -319,8 +321,8 @@ impl Change<'_> {
         self.scene.cluster.lives().iter().map(|life| (life.id, life.number)).collect()
     }
 
-    /// A member that has confirmed does not take the retired one for a member, as long as it lives: in another life it may
-    /// have to come as far again.
+    /// Checks that each member that confirmed the retirement rejects the retired node. Members that have restarted
+    /// since are exempt, because they may have to catch up again.
     fn nobody_listens(&self, before: &BTreeMap<NodeId, u64>, unconfirmed: &[NodeId]) {
         let key = self.scene.cluster.public(self.old);
         let confirmed = |life: &Life| {
@@ -328,15 +330,15 @@ impl Change<'_> {
         };
         for life in self.scene.cluster.lives().into_iter().filter(confirmed) {
             self.scene.board.expect(Invariant::MemberList, life.node.has_left(&key), || {
-                format!("node {} has confirmed that node {} is retired, and listens to it", life.id, self.old)
+                format!("node {} has confirmed that node {} is retired, but still accepts it", life.id, self.old)
             });
         }
     }
 
-    /// What may not be answered: that something is broken.
+    /// Reports an internal error as a violation, and returns the response unchanged.
     fn sound<T>(&self, what: &str, answer: Option<Result<T, Error>>) -> Option<Result<T, Error>> {
         if let Some(Err(Error::Internal(cause))) = &answer {
-            self.scene.board.broke(Invariant::Sound, format!("{what} is answered with: {cause}"));
+            self.scene.board.broke(Invariant::Sound, format!("{what} fails with an internal error: {cause}"));
         }
         answer
     }
@@ -349,7 +351,7 @@ impl Change<'_> {
         self.scene.cluster.lives().iter().any(says)
     }
 
-    /// Waits until whoever leads sees it so.
+    /// Waits until a leader has no membership change in progress, and its status meets `condition`.
     async fn until(&self, good: impl Fn(&Status, &Life) -> bool) -> Option<()> {
         loop {
             let leads = |life: &Life| {
@@ -369,11 +371,11 @@ impl Change<'_> {
     }
 
     fn somebody(&self) -> NodeId {
-        *self.dice.pick(&self.scene.cluster.counted()).expect("somebody votes")
+        *self.dice.pick(&self.scene.cluster.counted()).expect("a cluster has voters")
     }
 }
 
-/// Whether a node votes; none when it is not in Raft's membership.
+/// Whether a node is a voter. `None` if it is not in Raft's membership.
 fn seat(status: &Status, node: NodeId) -> Option<bool> {
     status.members.iter().find(|(member, _)| *member == node).map(|(_, votes)| *votes)
 }

@@ -1,5 +1,5 @@
-//! Custodians who show that they have their shares, now and then, while everything else goes wrong as planned; some of them with
-//! a share that is not theirs.
+//! Workload in which custodians prove that they still have their shares, during the planned faults. Some use the share
+//! of another custodian.
 
 use crate::api::Errand;
 use crate::dice::Dice;
@@ -16,7 +16,7 @@ use claviger_server::unsealer::Shown;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A few times in most runs.
+/// Verifies a few shares, in most runs.
 pub async fn show_shares(scene: Arc<Scene>) {
     let dice = scene.dice("rehearsals");
     for _ in 0..dice.roll(0..5) {
@@ -51,16 +51,18 @@ impl Custodian<'_> {
         match (proves.await.answer, true_one) {
             (Some(answer), false) => {
                 let refused = answer.is_err();
-                self.scene
-                    .board
-                    .expect(Invariant::Threshold, refused, || "somebody has shown a share that is not theirs".into());
+                self.scene.board.expect(Invariant::Threshold, refused, || {
+                    "a proof made with another custodian's share was accepted".into()
+                });
             }
             (Some(Ok(_)), true) => {
-                self.scene.trace.tell(node.0, &format!("custodian {} shows their share", self.holder + 1))
+                self.scene.trace.tell(node.0, &format!("custodian {} verified their share", self.holder + 1))
             }
             (Some(Err(Error::InvalidRequest(InvalidRequest::Share(why)))), true) => {
-                // Others may have taken its place since they were listed.
-                self.scene.trace.tell(node.0, &format!("custodian {} is not believed: {why}", self.holder + 1));
+                // A resharing may have replaced the shares since they were listed.
+                self.scene
+                    .trace
+                    .tell(node.0, &format!("custodian {} failed share verification: {why}", self.holder + 1));
             }
             (Some(Err(_)) | None, true) | (None, false) => {}
         }
@@ -71,7 +73,8 @@ impl Custodian<'_> {
         Errand { guest, ..Errand::of_root(self.scene, operation, self.dice) }
     }
 
-    /// Their own share's signature, or under their name that of somebody else's; none where they hold no share.
+    /// A proof signed with the custodian's own share or, if not `is_honest`, with another's. `None` if the custodian
+    /// holds no share.
     fn ask(&self, shown: &Shown, true_one: bool) -> Option<ProveShareRequest> {
         let (custodians, lineage) = (&shown.shares.custodians, self.scene.eye.get()?.lineage);
         let sharing = self.scene.sharing(&name_of(custodians));

@@ -1,4 +1,4 @@
-//! What is printed of runs: one line each, a table of all, and the story of one that broke a promise.
+//! Formats the output: a line for one run, a summary of many, and the report of a failed run.
 
 use crate::command::without;
 use crate::run::{Report, Wish};
@@ -6,10 +6,10 @@ use crate::swarm::Outcome;
 use std::fmt::Write;
 use std::time::Duration;
 
-/// Tales before the first broken promise that are told.
+/// How many events before the first violation a failure report shows.
 const TALES_TOLD: usize = 60;
 
-/// One run in one line.
+/// Summarizes one run in one line.
 pub fn line(report: &Report) -> String {
     let (tally, plan) = (&report.tally, &report.plan);
     let faults: u64 = tally.faults.values().sum();
@@ -28,42 +28,42 @@ pub fn line(report: &Report) -> String {
     )
 }
 
-/// All runs in a table.
+/// Summarizes many runs.
 pub fn table(outcome: &Outcome) -> String {
     let mut out = String::new();
     let (answered, refused, unknown, ceremonies) = outcome.calls;
     // Writing to a string does not fail.
     let _ = writeln!(
         out,
-        "{} seeds, {} of them counted, {} compared with a second run",
+        "{} seeds, {} of them qualified, {} compared with a second run",
         outcome.seeds, outcome.counted, outcome.compared
     );
     let _ = writeln!(out, "calls: {answered} answered, {refused} refused, {unknown} unknown; {ceremonies} ceremonies");
     let [joined, promoted, retired] = outcome.members;
     let five = outcome.of_five;
     let _ =
-        writeln!(out, "members: {joined} joined, {promoted} came to vote, {retired} left; {five} runs of five nodes");
+        writeln!(out, "members: {joined} joined, {promoted} promoted, {retired} retired; {five} runs of five nodes");
     let [roots, sharings, slots, approved] = outcome.custody;
     let _ = writeln!(
         out,
-        "custody: {roots} other root keys, {sharings} other sharings, {slots} slots that came or went, {approved} approved calls"
+        "custody: {roots} root key rotations, {sharings} resharings, {slots} slot changes, {approved} approved calls"
     );
-    let _ = writeln!(out, "faults that fired:");
+    let _ = writeln!(out, "faults injected:");
     for (kind, count) in &outcome.faults {
         let _ = writeln!(out, "  {kind:<16}{count:>10}");
     }
-    let _ = writeln!(out, "promises, and how often each was checked on a case that could have failed:");
+    let _ = writeln!(out, "invariants, and how often each was checked on a case that could have failed:");
     for (invariant, count) in &outcome.checked {
         let _ = writeln!(out, "  {:<16}{count:>10}", invariant.to_string());
     }
     let [after, before, stale] = outcome.revocations;
     let _ = writeln!(
         out,
-        "revocations: (a) {after}, (b) {before}, (c) {stale}; {} keys too much to search",
+        "revocation checks: (a) {after}, (b) {before}, (c) {stale}; {} key histories too large to search",
         outcome.gave_up
     );
     if !outcome.rare.is_empty() {
-        let _ = writeln!(out, "rare branches: runs that take them, times reached, times taken without need:");
+        let _ = writeln!(out, "buggify branches: runs enabled, times reached, times forced:");
     }
     for (name, (on, reached, taken)) in &outcome.rare {
         let _ = writeln!(out, "  {name:<40}{on:>6}{reached:>10}{taken:>10}");
@@ -71,7 +71,7 @@ pub fn table(outcome: &Outcome) -> String {
     out
 }
 
-/// Who did what, which promise broke, and how to see it again.
+/// The report of a failed run: the last events, the violations, and the command that replays it.
 pub fn story(wish: &Wish, report: &Report) -> String {
     let mut out = format!("\nVIOLATION in seed {}\n", report.seed);
     let Some(first) = report.broken.first() else { return out };
@@ -83,7 +83,7 @@ pub fn story(wish: &Wish, report: &Report) -> String {
     }
     for broken in report.broken.iter().take(10) {
         let _ =
-            writeln!(out, "  {:>10} the promise `{}` is broken: {}", seconds(broken.at), broken.invariant, broken.what);
+            writeln!(out, "  {:>10} invariant `{}` violated: {}", seconds(broken.at), broken.invariant, broken.what);
     }
     if report.broken.len() > 10 {
         let _ = writeln!(out, "  and {} more", report.broken.len() - 10);
@@ -92,7 +92,7 @@ pub fn story(wish: &Wish, report: &Report) -> String {
     out
 }
 
-/// The one line that replays a run.
+/// The command that replays a run.
 pub fn replay(wish: &Wish) -> String {
     let mut line = format!("make sim SEED={}", wish.seed);
     if !wish.without.is_empty() {
@@ -116,7 +116,7 @@ fn seconds(at: Duration) -> String {
 
 fn who(number: u64) -> String {
     match number {
-        0 => "world".into(),
+        0 => "simulator".into(),
         1..100 => format!("node {number}"),
         _ => format!("client {}", number - 100),
     }

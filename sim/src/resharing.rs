@@ -1,5 +1,6 @@
-//! Whoever has new shares dealt, now and then, while everything else goes wrong as planned: to the same custodians, or to others
-//! with another threshold. And custodians who prove theirs and agree, in any order, with their bad days.
+//! Resharing workload. An operator has new shares dealt, to the same custodians or to others with a new threshold,
+//! during the planned faults. Custodians prove their new shares and consent in random order. Some submit invalid
+//! signatures, or never respond.
 
 use crate::api::Errand;
 use crate::dice::Dice;
@@ -20,12 +21,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often somebody says the same again, when no answer came or no node was ready.
+/// Most attempts of one submission, if the response is lost or the node is not ready.
 const ATTEMPTS: u32 = 12;
-/// How long they wait before.
+/// The pause between two attempts.
 const BETWEEN: Duration = Duration::from_secs(3);
 
-/// Once or twice in most runs.
+/// Reshares once or twice, in most runs.
 pub async fn deal_anew(scene: Arc<Scene>) {
     let dice = scene.dice("new shares");
     for _ in 0..dice.roll(0..3) {
@@ -37,7 +38,7 @@ pub async fn deal_anew(scene: Arc<Scene>) {
     }
 }
 
-/// Once. Whether the new shares are in the place of the old ones.
+/// Runs one resharing. Returns true if the new shares have replaced the old ones.
 pub async fn deal(scene: &Arc<Scene>, dice: &Dice) -> bool {
     let before = scene.tally().sharings;
     if let Some(dealing) = Dealing::begin(scene, dice).await {
@@ -46,7 +47,7 @@ pub async fn deal(scene: &Arc<Scene>, dice: &Dice) -> bool {
     scene.tally().sharings > before
 }
 
-/// To those who hold them now, or to some of all custodians with a threshold of their own.
+/// Asks for new shares for the current custodians, or for a random subset of all custodians with a random threshold.
 fn wanted(scene: &Scene, dice: &Dice) -> ReshareRequest {
     if dice.once_in(2) {
         return ReshareRequest { threshold: 0, custodians: Vec::new(), few_spares: true };
@@ -58,21 +59,21 @@ fn wanted(scene: &Scene, dice: &Dice) -> ReshareRequest {
     ReshareRequest { threshold: dice.roll(2..people.len() as u64 + 1) as u8, custodians, few_spares: true }
 }
 
-/// What a custodian says of new shares.
+/// What a custodian submits during a resharing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Word {
-    /// "I have mine."
+    /// A new custodian proves that they have their new share.
     Proves,
-    /// "They may take the place of the old ones."
+    /// An old custodian consents to the replacement of the old shares.
     Agrees,
 }
 
-/// New shares in the hands of their holders.
+/// A resharing whose new shares are dealt, but not yet in effect.
 struct Dealing<'a> {
     scene: &'a Arc<Scene>,
     dice: &'a Dice,
     resharing: Digest,
-    /// Those that open the cluster, and those that are to.
+    /// The current share set. `new` is to replace it.
     old: Arc<Sharing>,
     new: Arc<Sharing>,
 }
@@ -87,20 +88,21 @@ impl<'a> Dealing<'a> {
         let Ok((dealt, _)) = begun.await.answer? else { return None };
         let signed = &dealt.underway.signed;
         let new = scene.dealt(Sharing::open(&signed.resharing.next, &dealt.shares, &scene.custodians)?);
-        scene.trace.tell(node.0, &format!("new shares are dealt, {} of {}", new.threshold, new.holders.len()));
+        scene.trace.tell(node.0, &format!("new shares dealt, {} of {}", new.threshold, new.holders.len()));
         let (resharing, old) = (signed.resharing.digest(), scene.sharing(&name_of(&signed.custodians)));
         let dealing = Dealing { scene, dice, resharing, old, new };
         dealing.is_worth_nothing_yet(&dealt).then_some(dealing)
     }
 
-    /// All of the new shares together open nothing yet. Whether they come to anything.
+    /// Checks that the new shares do not open the root key yet, and gives their secret to the oracle and the
+    /// secret-leak checker. Returns false if they cannot be combined.
     fn is_worth_nothing_yet(&self, dealt: &NewShares) -> bool {
         let shares = &self.new.payloads;
         let (Some(secret), Some(eye)) = (eye::interpolate(&shares[..self.new.threshold]), self.scene.eye.get()) else {
             return false;
         };
         self.scene.board.expect(Invariant::Threshold, !self.opens(dealt, &secret), || {
-            "new shares open the root key, and nobody has agreed to them".into()
+            "new shares open the root key before any custodian has consented".into()
         });
         let watched = shares.iter().map(|share| ("a new share".to_owned(), share[share.len() - 32..].to_vec()));
         let secrets = watched.chain([("the next unsealing secret".to_owned(), secret.to_vec())]);
@@ -119,7 +121,7 @@ impl<'a> Dealing<'a> {
         heads.map(|head| head.root_commitment).any(opens)
     }
 
-    /// Custodians say their words in any order, until the new shares are in place, or one of them never does.
+    /// Submits proofs and consents in random order, until the new shares take effect or a custodian fails to submit.
     async fn goes_round(&self) {
         let proofs = self.new.holders.iter().map(|holder| (Word::Proves, *holder));
         let mut words: Vec<(Word, usize)> =
@@ -128,7 +130,7 @@ impl<'a> Dealing<'a> {
         let mut said = BTreeSet::new();
         for word in words {
             if self.dice.once_in(30) {
-                return self.scene.trace.tell(0, "a custodian never says a word of the new shares");
+                return self.scene.trace.tell(0, "a custodian abandons the resharing");
             }
             if self.dice.once_in(6) {
                 self.lies(word).await;
@@ -141,12 +143,12 @@ impl<'a> Dealing<'a> {
         }
     }
 
-    /// Says it until a node has taken it. Whether there is anything left to say.
+    /// Submits one step, with retries. Returns true if it was accepted and the resharing needs more.
     async fn says(&self, word: (Word, usize)) -> bool {
         for _ in 0..ATTEMPTS {
             match self.brings(word.1, self.ask(word, word.1)).await {
                 Some(Ok(agreed)) => return !agreed.done,
-                // In place, or others were dealt.
+                // The resharing has completed, or another has replaced it.
                 Some(Err(Error::InvalidRequest(InvalidRequest::NoCeremony))) => return false,
                 Some(Err(_)) | None => tokio::time::sleep(BETWEEN).await,
             }
@@ -157,7 +159,7 @@ impl<'a> Dealing<'a> {
         false
     }
 
-    /// Somebody else's signature, or one with a flipped bit, counts for nothing.
+    /// Submits a corrupt signature, sometimes made with another custodian's share, and checks that it is refused.
     async fn lies(&self, (word, holder): (Word, usize)) {
         let sharing = self.sharing(word);
         let signer = if self.dice.once_in(2) { sharing.neighbour(holder) } else { holder };
@@ -170,11 +172,13 @@ impl<'a> Dealing<'a> {
         }
         if let Some(answer) = self.brings(holder, req).await {
             let refused = answer.is_err();
-            self.scene.board.expect(Invariant::Threshold, refused, || "a false word on new shares was counted".into());
+            self.scene
+                .board
+                .expect(Invariant::Threshold, refused, || "a resharing accepted an invalid signature".into());
         }
     }
 
-    /// Whose shares sign that.
+    /// The share set that signs this step.
     fn sharing(&self, word: Word) -> &Sharing {
         if word == Word::Proves { &self.new } else { &self.old }
     }
@@ -197,8 +201,8 @@ impl<'a> Dealing<'a> {
         Some(given.await.answer?.map(|(agreed, _)| agreed))
     }
 
-    /// Whether some node shows the new shares in the place of the old ones: then every holder has proven theirs, and enough
-    /// agree.
+    /// Returns true if the new shares have taken effect on some node. If so, it checks that all new custodians have
+    /// proven their shares, that enough old ones have consented, and that the old shares no longer work.
     fn is_in_place(&self, said: &BTreeSet<(Word, usize)>) -> bool {
         let views = self.scene.cluster.lives().into_iter().map(|life| life.node.ledger().view());
         let there = views.into_iter().find(|view| eye::header(view).is_some_and(|head| head.custodians == self.new.id));
@@ -207,13 +211,13 @@ impl<'a> Dealing<'a> {
         let (proven, agreed) = (count(Word::Proves), count(Word::Agrees));
         let (holders, threshold) = (self.new.holders.len(), self.old.threshold);
         self.scene.board.expect(Invariant::Threshold, proven == holders && agreed >= threshold, || {
-            format!("new shares count: {proven} of {holders} proven, {agreed} of {threshold} agree")
+            format!("new shares took effect too early: {proven} of {holders} proven, {agreed} of {threshold} consented")
         });
         few_open_nothing(self.scene, &self.new, view);
         let old = eye::interpolate(&self.old.payloads[..threshold]);
         let opens = old.and_then(|secret| eye::root_of(&secret, view, &self.scene.cluster.hsms())).is_some();
         self.scene.board.expect(Invariant::Threshold, !opens, || "shares of an older epoch open the root key".into());
-        self.scene.trace.tell(0, "new shares are in the place of the old ones");
+        self.scene.trace.tell(0, "new shares have replaced the old ones");
         self.scene.count(|tally| tally.sharings += 1);
         true
     }

@@ -1,5 +1,4 @@
-//! Whoever has another root key put in the place of the one that is there, now and then, while everything else goes wrong as
-//! planned.
+//! Workload that rotates the root key and the barrier key, during the planned faults.
 
 use crate::api::Errand;
 use crate::dice::Dice;
@@ -12,7 +11,7 @@ use claviger_core::policy::Operation;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A few times in most runs. The old shares open what comes of it: people go on as if nothing had been.
+/// Rotates a few times, in most runs. The existing shares must open each new root key, so custodians notice nothing.
 pub async fn turn_root(scene: Arc<Scene>) {
     let dice = scene.dice("root keys");
     for _ in 0..dice.roll(0..4) {
@@ -26,32 +25,32 @@ pub async fn turn_root(scene: Arc<Scene>) {
     }
 }
 
-/// Asks `node` for another root key. Whether it is known to be there.
+/// Asks `node` to rotate the root key. Returns true if that was acknowledged.
 pub async fn another_root_key(scene: &Arc<Scene>, node: NodeId, dice: &Dice) -> bool {
     let errand = Errand::of_root(scene, Operation::RotateRoot, dice);
     let turned =
         errand.run(node, |life, ctx| Box::pin(async move { life.node.unsealer().rotate_root(ctx, None).await }));
     let Some(root) = told(scene, turned.await.answer) else { return false };
-    scene.trace.tell(node.0, &format!("root key {root} is in the place of the one before"));
+    scene.trace.tell(node.0, &format!("rotated to root key {root}"));
     scene.count(|tally| tally.roots += 1);
     watch_next_keyring(scene, scene.cluster.life(node));
     true
 }
 
-/// Asks `node` for another barrier term, under the same root key. Whether it is known to be there.
+/// Asks `node` to start a new barrier term under the same root key. Returns true if that was acknowledged.
 pub async fn another_barrier_term(scene: &Arc<Scene>, node: NodeId, dice: &Dice) -> bool {
     let errand = Errand::of_root(scene, Operation::RotateBarrier, dice);
     let turned =
         errand.run(node, |life, ctx| Box::pin(async move { life.node.unsealer().rotate_barrier(ctx, None).await }));
     let Some(term) = told(scene, turned.await.answer) else { return false };
-    scene.trace.tell(node.0, &format!("barrier term {term} is the newest"));
+    scene.trace.tell(node.0, &format!("rotated to barrier term {term}"));
     true
 }
 
-/// What an answer says, if one came.
+/// The value of a successful response. Reports an internal error as a violation.
 fn told<T, R>(scene: &Scene, answer: Option<Result<(T, R), Error>>) -> Option<T> {
     if let Some(Err(Error::Internal(cause))) = &answer {
-        scene.board.broke(Invariant::Sound, format!("a change of keys is answered with: {cause}"));
+        scene.board.broke(Invariant::Sound, format!("a rotation fails with an internal error: {cause}"));
     }
     answer?.ok().map(|(told, _)| told)
 }

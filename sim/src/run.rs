@@ -1,4 +1,4 @@
-//! One run: founding, load and faults, calm, and the reckoning.
+//! One run, in four phases: initialization, load with faults, liveness checks without faults, and the final checks.
 
 mod interrupted;
 
@@ -41,72 +41,71 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// Once faults have ended, every node that is not lost must be open and answer within this.
+/// After faults end, every node that is not lost must be open and respond within this time.
 const CALM_MAX: Duration = Duration::from_secs(180);
-/// How often it is looked whether they do.
+/// How often a liveness condition is polled.
 const CALM_LOOK: Duration = Duration::from_millis(500);
-/// How often a client asks in calm before something is wrong: often enough to come upon the one node that may be left of
-/// seven.
+/// Most attempts of a call after faults end. This is enough to hit the one node of seven that may be left.
 const CALM_TRIES: usize = 40;
-/// Ciphertexts that are opened on every node in the end.
+/// How many ciphertexts every voter must decrypt at the end.
 const OPENED_AT_THE_END: usize = 40;
 
-/// What is asked for.
+/// The options of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Wish {
-    /// Which run.
+    /// The seed.
     pub seed: u64,
     /// A bug to plant.
     pub mutant: Option<Mutant>,
-    /// The bug that this run is compared with, which has none.
+    /// Makes this the control run for a bug: the same run, without planting it.
     pub beside: Option<Mutant>,
-    /// Faults that are left out, by number.
+    /// The numbers of the planned faults to skip.
     pub without: BTreeSet<usize>,
-    /// Load and faults last this long, rather than as planned.
+    /// Overrides the planned duration of load and faults.
     pub length: Option<Duration>,
-    /// A change that is interrupted in fair weather, in the place of load and faults.
+    /// Replaces the planned load and faults with one change that a power cut interrupts.
     pub interrupt: Option<Interrupt>,
-    /// A promise that is said to be broken whatever happens: to see that it is told.
+    /// Reports a fake violation, to test that violations are reported.
     pub canary: bool,
-    /// A promise that is waited for: once it is broken, no more needs to be known.
+    /// Ends the run as soon as this invariant is violated.
     pub enough: Option<Invariant>,
-    /// Where every line of the trace goes.
+    /// A file that receives every line of the trace.
     pub trace_file: Option<std::path::PathBuf>,
 }
 
-/// What a run came to.
+/// The result of one run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Which run.
+    /// The seed.
     pub seed: u64,
-    /// What the seed had decided.
+    /// The plan that the seed gave.
     pub plan: Plan,
-    /// Over everything that happened.
+    /// The hash of the whole trace.
     pub digest: String,
-    /// How many lines that is.
+    /// The number of lines in the trace.
     pub events: u64,
-    /// How long it lasted, in the world's time.
+    /// The duration of the run, in simulated time.
     pub lasted: Duration,
-    /// In numbers.
+    /// Counts of calls, faults and changes.
     pub tally: Tally,
-    /// How often each promise was checked.
+    /// How often each invariant was checked.
     pub checked: BTreeMap<Invariant, u64>,
-    /// What is broken.
+    /// The violations found.
     pub broken: Vec<Broken>,
-    /// How often each of the three ways of a revocation was checked.
+    /// How often each of the three kinds of revocation check ran.
     pub revocations: [u64; 3],
-    /// Keys whose history was too much work to search.
+    /// The number of keys whose history was too large for the linearizability search.
     pub gave_up: u64,
     /// How often the planted bug was executed.
     pub executed: u64,
-    /// Rare branches: on, reached, taken.
+    /// For each `buggify!` branch: whether it was enabled, and how often it was reached and forced.
     pub rare: BTreeMap<&'static str, (bool, u64, u64)>,
-    /// What is told of it.
+    /// The latest events, for the failure report.
     pub tales: Vec<Tale>,
 }
 
 impl Report {
-    /// Whether the run was long, busy and troubled enough to count.
+    /// True if the run had enough simulated time, calls, faults and ceremonies to count towards `--at-least`.
     pub fn counts(&self) -> bool {
         let faults: u64 = self.tally.faults.values().sum();
         self.lasted >= Duration::from_secs(600)
@@ -117,25 +116,26 @@ impl Report {
 }
 
 thread_local! {
-    /// What panicked on this thread since the run began.
+    /// The panics on this thread since the run began.
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-    /// Whether a run is under way here: else a panic is told as usual.
+    /// True while a run is in progress on this thread. Outside a run, panics are printed as usual.
     static RUNNING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Has panics of runs noted rather than printed. Once, before the first run.
+/// Installs a panic hook that records the panics of a run instead of printing them. Call this once, before the first
+/// run.
 pub fn note_panics() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         PANICS.with_borrow_mut(|panics| panics.push(info.to_string()));
-        // In a run tokio catches what a task does, and the report tells it.
+        // During a run, tokio catches the panic of a task, and the report shows it.
         if !RUNNING.get() || tokio::task::try_id().is_none() {
             usual(info);
         }
     }));
 }
 
-/// Runs one seed to its end, on this thread, in a world of its own.
+/// Runs one seed to its end, on this thread, in a new runtime with simulated time.
 pub fn run(wish: &Wish) -> Report {
     PANICS.take();
     begin(wish);
@@ -150,7 +150,8 @@ pub fn run(wish: &Wish) -> Report {
 #[cfg(feature = "mutants")]
 fn begin(wish: &Wish) {
     claviger_core::mutants::begin(wish.mutant, wish.beside, number_of(wish.seed, "rare branches"));
-    // A change that is interrupted at every step has fair weather: rare branches only multiply its steps.
+    // A run that interrupts a change has no random faults. `buggify!` branches would only multiply the steps to
+    // interrupt.
     if wish.interrupt.is_some() {
         rest();
     }
@@ -161,7 +162,7 @@ fn begin(wish: &Wish) {
     assert!(wish.mutant.is_none(), "this build has no planted bugs");
 }
 
-/// What is rare is left to itself again.
+/// Stops forcing `buggify!` branches.
 fn rest() {
     #[cfg(feature = "mutants")]
     claviger_core::mutants::rest();
@@ -208,12 +209,12 @@ async fn story(wish: Wish) -> Report {
         },
     }
     if wish.canary {
-        stage.scene.board.broke(Invariant::Sound, "the canary, which must be told".into());
+        stage.scene.board.broke(Invariant::Sound, "the canary: a fake violation that must be reported".into());
     }
     stage.report(&trace)
 }
 
-/// A run on its way.
+/// Drives a run through its phases.
 struct Stage {
     scene: Arc<Scene>,
     heard: Arc<Heard>,
@@ -240,7 +241,7 @@ impl Stage {
         Stage { scene, heard, supervisor, onlooker }
     }
 
-    /// Completes when that promise is broken.
+    /// Completes when `invariant` is violated.
     async fn breaks(&self, invariant: Invariant) {
         while !self.scene.board.broken().iter().any(|broken| broken.invariant == invariant) {
             tokio::time::sleep(CALM_LOOK).await;
@@ -251,11 +252,12 @@ impl Stage {
         let founded = found(&self.scene).await;
         self.scene
             .board
-            .expect(Invariant::Liveness, founded, || "the cluster cannot be founded in fair weather".into());
+            .expect(Invariant::Liveness, founded, || "the cluster cannot be initialized, even without faults".into());
         founded
     }
 
-    /// Load, faults and people, until the plan is over.
+    /// Runs the workloads and faults for the planned duration. Then it ends the faults, stops the load, and may recover
+    /// from a lost quorum.
     async fn trouble(&self, without: BTreeSet<usize>) {
         let scene = &self.scene;
         let operators = if scene.plan.manners.two_operators { 2 } else { 1 };
@@ -286,7 +288,7 @@ impl Stage {
         self.end_faults().await;
         self.all_open().await;
         self.nobody_astray().await;
-        // A node that slept through a seal-all is open until it hears of it.
+        // A node that missed a seal-all stays open until it has applied it.
         self.all_come_to_the_furthest().await;
         self.all_open().await;
         self.end_load(busy).await;
@@ -298,17 +300,18 @@ impl Stage {
         people.iter().for_each(JoinHandle::abort);
     }
 
-    /// Faults end for a quorum: in half of all runs somebody who can be spared does not come back.
+    /// In half of all runs, loses one more voter permanently, if a quorum remains. Liveness must hold with just a
+    /// quorum.
     async fn one_stays_away(&self) {
         let (cluster, dice) = (&self.scene.cluster, self.scene.dice("who stays away"));
         let sound = cluster.sound();
         let may = cluster.lost_voters() < self.scene.plan.may_lose();
         let Some(spared) = dice.pick(&sound).filter(|_| dice.once_in(2) && may) else { return };
         cluster.crash(*spared).await;
-        cluster.lose(*spared, "stays away");
+        cluster.lose(*spared, "it stays down after the faults end");
     }
 
-    /// Everything else that was cut, slow, full, stopped or off is so no more.
+    /// Heals all links, disks and processes, and lets crashed nodes restart.
     async fn end_faults(&self) {
         let (cluster, hub) = (&self.scene.cluster, &self.scene.cluster.hub);
         self.scene.trace.tell(0, "faults end");
@@ -330,7 +333,7 @@ impl Stage {
         self.scene.invariants.audit.relieve_all(self.scene.trace.elapsed() + FELT_MAX);
     }
 
-    /// Waits until every node that is not lost is on and open.
+    /// Waits until every healthy voter is up and unsealed.
     async fn all_open(&self) {
         let cluster = &self.scene.cluster;
         let since = self.scene.trace.elapsed();
@@ -346,7 +349,8 @@ impl Stage {
         });
     }
 
-    /// Clients stop, and every node is open once they have: people may have been at sealing the region until then.
+    /// Stops the workloads, and waits until all nodes are unsealed again. A custodian may have been sealing them until
+    /// now.
     async fn end_load(&self, busy: Vec<JoinHandle<()>>) {
         self.scene.over.store(true, Ordering::Relaxed);
         self.scene.trace.tell(0, "clients stop");
@@ -356,7 +360,7 @@ impl Stage {
         self.all_open().await;
     }
 
-    /// Whoever is busy comes to an end.
+    /// Waits for all workloads to finish.
     async fn drain(&self, busy: Vec<JoinHandle<()>>) {
         let count = busy.len();
         let all = async {
@@ -367,10 +371,10 @@ impl Stage {
             }
         };
         let drained = tokio::time::timeout(CALM_MAX, all).await.is_ok();
-        self.scene.board.expect(Invariant::Liveness, drained, || format!("{count} clients do not come to an end"));
+        self.scene.board.expect(Invariant::Liveness, drained, || format!("{count} workloads do not all finish"));
     }
 
-    /// With nothing in the way, everything works, on every node.
+    /// Checks that, without faults, every key can be changed and every healthy voter decrypts.
     async fn calm(&self) {
         rest();
         let scene = &self.scene;
@@ -378,26 +382,28 @@ impl Stage {
         let mut client = Client::new(scene, 0, "in the end");
         for key in 0..scene.keys.len() as u64 {
             let (mut seen, mut good) = (Seen::NotDone, false);
-            // Some of the nodes that a client asks may be lost for good.
+            // Some of the nodes that the client tries may be permanently lost.
             for _ in 0..CALM_TRIES {
                 if !good {
                     seen = client.change(key, Ask::Enable).await;
                     good = matches!(seen, Seen::Key(_) | Seen::NotFound);
                 }
             }
-            scene.board.expect(Invariant::Liveness, good, || format!("key {key} is not enabled in calm: {seen:?}"));
+            scene.board.expect(Invariant::Liveness, good, || {
+                format!("key {key} cannot be enabled after faults end: {seen:?}")
+            });
         }
         self.all_come_to_the_furthest().await;
         self.all_seated().await;
         let kept = scene.invariants.ciphertexts.spread(OPENED_AT_THE_END);
-        // Who is on its way into the cluster, or out of it, was waited for by nobody.
+        // Nodes that are joining or leaving were not waited for, so only healthy voters are checked.
         let cluster = &scene.cluster;
         for life in cluster.sound().into_iter().filter_map(|id| cluster.life(id)) {
             for one in &kept {
                 let owner = one.key / scene.plan.keys * scene.plan.group;
                 let mut client = Client::new(scene, owner, &format!("in the end at {}", life.id));
                 let mut seen = Seen::NotDone;
-                // Answers may be lost between node and client in calm, too.
+                // Responses to clients can still be lost after faults end.
                 for _ in 0..CALM_TRIES {
                     seen = client.decrypt_at(life.id, one.clone(), 0, false).await;
                     if seen == Seen::Decrypted {
@@ -405,15 +411,15 @@ impl Stage {
                     }
                 }
                 scene.board.expect(Invariant::Liveness, seen == Seen::Decrypted, || {
-                    format!("node {} does not decrypt in calm: {seen:?}", life.id)
+                    format!("node {} does not decrypt after faults end: {seen:?}", life.id)
                 });
             }
         }
         scene.over.store(true, Ordering::Relaxed);
     }
 
-    /// When all is judged, the cluster may be lost but for a snapshot, or two nodes may be let go on alone. What comes then goes
-    /// on from an earlier time, or twice: only what is said of it is judged.
+    /// After the final checks, may restore from a snapshot or cause a split brain, and then checks request expiry.
+    /// These scenarios rewind or fork the state, so the monitor stops and only their own checks apply.
     async fn end_of_all(&self) {
         self.onlooker.abort();
         let people = tokio::spawn(custody(self.scene.clone(), 2));
@@ -424,8 +430,8 @@ impl Stage {
         crate::expiry::let_a_day_pass(&self.scene).await;
     }
 
-    /// Waits until Raft's membership is the roster's: whoever leads brings it there. A node that is to vote and was lost before
-    /// it had caught up is waited for in vain.
+    /// Waits until the leader has made Raft's membership match the member list. It does not wait for a future voter
+    /// that was lost before it caught up.
     async fn all_seated(&self) {
         let cluster = &self.scene.cluster;
         let there = |node: &NodeId| cluster.life(*node).is_some() && !cluster.lost().contains(node);
@@ -435,18 +441,18 @@ impl Stage {
             tokio::time::sleep(CALM_LOOK).await;
         }
         self.scene.board.expect(Invariant::Liveness, seated(), || {
-            "the membership does not come to what the roster says".to_string()
+            "Raft's membership does not converge to the member list".to_string()
         });
     }
 
-    /// Waits until every node has applied what any of them has by now.
+    /// Waits until every node has applied all entries that any node has applied so far.
     async fn all_come_to_the_furthest(&self) {
         let lives = self.scene.cluster.lives();
         let furthest = lives.iter().map(|life| life.node.ledger().view().revision().index).max();
         self.all_come_to(furthest.unwrap_or(0)).await;
     }
 
-    /// What must be true in the end.
+    /// Checks the invariants that need the whole history or the final state.
     async fn reckon(&self) {
         let scene = &self.scene;
         self.same_everywhere().await;
@@ -457,7 +463,8 @@ impl Stage {
         for life in scene.cluster.lives() {
             let view = life.node.ledger().view();
             let finals = self.finals(life.id);
-            // Who is still on its way in, or has left, was not waited for: it may lack a snapshot that was cut until just now.
+            // Nodes that are joining or have left were not waited for. They may lack a snapshot whose transfer was cut
+            // until just now.
             if scene.cluster.counts(life.id) {
                 scene.invariants.survives.at_the_end(life.id, &deeds, &finals, view.revision().sequence);
             }
@@ -475,7 +482,7 @@ impl Stage {
         }
         let unnoticed = scene.cluster.unnoticed();
         scene.board.expect(Invariant::Sound, unnoticed.is_empty(), || {
-            format!("nodes {unnoticed:?} do not say that their disks went back in time")
+            format!("nodes {unnoticed:?} did not detect the rollback of their disks")
         });
         for id in scene.cluster.sound() {
             scene.invariants.audit.audit_log(id, &scene.cluster.disk(id).file_bytes(), &scene.cluster.public(id));
@@ -487,13 +494,14 @@ impl Stage {
         scene.board.checked(Invariant::Sound);
     }
 
-    /// A checkpoint that every node compares, and then the same state on all of them.
+    /// Forces a checkpoint, at which the nodes compare their states, and waits until all have applied it.
     async fn same_everywhere(&self) {
         let cluster = &self.scene.cluster;
         let lives: Vec<_> = cluster.sound().into_iter().filter_map(|id| cluster.life(id)).collect();
         let Some(life) = lives.first().cloned() else { return };
         let (since, mut told) = (self.scene.trace.elapsed(), false);
-        // One that took a snapshot since the last is not believed: then another can.
+        // A node that has installed a snapshot since the last checkpoint is not trusted to make one, so try each in
+        // turn.
         for life in lives.iter().cycle() {
             told = checkpoint(life).await;
             if told || self.scene.trace.elapsed() - since > CALM_MAX {
@@ -501,12 +509,12 @@ impl Stage {
             }
             tokio::time::sleep(CALM_LOOK).await;
         }
-        self.scene.board.expect(Invariant::Liveness, told, || "nobody makes a checkpoint in calm".into());
+        self.scene.board.expect(Invariant::Liveness, told, || "no node completes a checkpoint after faults end".into());
         self.all_come_to(life.node.ledger().view().revision().index).await;
     }
 
-    /// Every node that is not lost has applied that entry in time. One that needs a snapshot gets it again half a minute after
-    /// the last one was lost on its way.
+    /// Waits until every healthy node has applied log entry `index`. If a snapshot was lost in transfer, it is sent
+    /// again after half a minute.
     async fn all_come_to(&self, least: u64) {
         let cluster = &self.scene.cluster;
         for life in cluster.followers().into_iter().filter_map(|id| cluster.life(id)) {
@@ -515,19 +523,19 @@ impl Stage {
                 life.context.spawn(async move { revision.until(|r| (r.index >= least).then_some(())).await.is_ok() });
             let there = tokio::time::timeout(CALM_MAX, there).await;
             self.scene.board.expect(Invariant::Liveness, matches!(there, Ok(Ok(true))), || {
-                format!("node {} does not come to entry {least} in calm", life.id)
+                format!("node {} does not apply entry {least} after faults end", life.id)
             });
         }
     }
 
-    /// A node that went astray notices by the next checkpoint.
+    /// Forces checkpoints, and checks that every node with corrupted memory detects its divergence.
     async fn nobody_astray(&self) {
         let cluster = &self.scene.cluster;
         let since = self.scene.trace.elapsed();
         let found = !cluster.stray_lives().is_empty();
         while !cluster.stray_lives().is_empty() && self.scene.trace.elapsed() - since < CALM_MAX {
             for life in cluster.sound().into_iter().filter_map(|id| cluster.life(id)) {
-                // One that dies over it, or finds no majority yet, is followed by another.
+                // If this node crashes or has no majority yet, the next one tries.
                 let _ = checkpoint(&life).await;
             }
             tokio::time::sleep(CALM_LOOK).await;
@@ -535,7 +543,7 @@ impl Stage {
         let strays = cluster.stray_lives();
         if found {
             self.scene.board.expect(Invariant::States, strays.is_empty(), || {
-                format!("nodes {:?} went astray, and go on though checkpoints have told them", strays.keys())
+                format!("nodes {:?} have diverged, and keep running after checkpoints", strays.keys())
             });
         }
     }
@@ -577,7 +585,7 @@ impl Stage {
     }
 }
 
-/// Whether a node leads, and has brought Raft's membership to what the roster says, as far as those who are to vote are there.
+/// True if this node leads and Raft's voters match the member list, or if a missing voter is unavailable.
 fn is_seated(life: &Life, is_there: impl Fn(&NodeId) -> bool) -> bool {
     let (status, roster) = (life.node.ledger().status(), life.node.ledger().roster());
     let seats: BTreeSet<NodeId> = status.members.iter().filter(|(_, votes)| *votes).map(|(node, _)| *node).collect();
@@ -586,7 +594,7 @@ fn is_seated(life: &Life, is_there: impl Fn(&NodeId) -> bool) -> bool {
     status.leader == Some(life.id) && ((!status.moving && seats == wanted) || waits)
 }
 
-/// Whether a node has made a checkpoint.
+/// Asks a node for a checkpoint. Returns true on success.
 async fn checkpoint(life: &Life) -> bool {
     let node = life.node.clone();
     let told = life.context.spawn(async move { node.ledger().checkpoint(Duration::from_secs(10)).await });

@@ -1,4 +1,4 @@
-//! What everybody in a run shares: the cluster, the promises, and what was done and seen so far.
+//! The state that all actors of a run share: the cluster, the invariant checkers, the history and the statistics.
 
 use crate::dice::{Dice, seed_of};
 use crate::eye::Eye;
@@ -35,47 +35,47 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Every promise that keeps something in mind.
+/// The checkers of all invariants that keep state.
 pub struct Invariants {
-    /// Pages and books.
+    /// Every response has an audit record, and audit logs verify.
     pub audit: Arc<Audit>,
-    /// What was encrypted.
+    /// Every ciphertext decrypts to its plaintext.
     pub ciphertexts: Ciphertexts,
-    /// Secrets that must not be seen.
+    /// No secret appears unencrypted.
     pub clear: Clear,
-    /// What a stranger made up.
+    /// No forged transaction is applied.
     pub forged: Forged,
     pub lifecycle: Lifecycle,
-    /// One register a key.
+    /// Each key behaves as one linearizable register.
     pub linearizable: Linearizable,
-    /// Salts and nonces.
+    /// No salt and nonce are used twice.
     pub nonces: Nonces,
-    /// Nothing twice.
+    /// No request takes effect twice.
     pub once: Once,
-    /// Who may be opened.
+    /// A node that installed a snapshot is unsealed only after others confirm its state.
     pub proven: Proven,
-    /// Terms, votes, logs.
+    /// Raft's safety properties of terms, votes and logs.
     pub raft: Raft,
-    /// What was taken away.
+    /// Revoked rights and disabled keys stop working.
     pub revocation: Revocation,
-    /// Who is listened to.
+    /// Nodes accept messages only from members.
     pub roster: Listened,
-    /// Who must be sealed.
+    /// A sealed node serves no data.
     pub sealed: Sealed,
-    /// Replicas agree.
+    /// Replicas have the same state at the same revision.
     pub states: States,
-    /// What was acknowledged.
+    /// Acknowledged changes are never lost.
     pub survives: Survives,
-    /// Shares.
+    /// A threshold of shares unseals, and fewer do not.
     pub threshold: Threshold,
-    /// Time.
+    /// Time and revisions never go back.
     pub time: Time,
-    /// Version numbers.
+    /// A key's version number is used for only one material.
     pub versions: Versions,
 }
 
 impl Invariants {
-    /// Nothing seen yet.
+    /// Creates checkers that have observed nothing yet.
     pub fn new(plan: &Plan, board: &Arc<Board>) -> Invariants {
         Invariants {
             audit: Arc::new(Audit::new(board.clone())),
@@ -100,62 +100,63 @@ impl Invariants {
     }
 }
 
-/// How a run went, in numbers.
+/// The statistics of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    /// Calls with an answer that says what happened.
+    /// Calls with a definite response.
     pub answered: u64,
-    /// Calls that surely came to nothing.
+    /// Calls that certainly had no effect.
     pub refused: u64,
-    /// Calls that nobody knows the outcome of.
+    /// Calls whose outcome is unknown.
     pub unknown: u64,
-    /// Ceremonies that opened a node.
+    /// Ceremonies that unsealed a node.
     pub ceremonies: u64,
-    /// Forged, old and replayed things that a stranger said.
+    /// Forged and replayed proposals of the attacker.
     pub forgeries: u64,
-    /// Nodes that joined, that came to vote, and that left for ever.
+    /// The numbers of nodes that joined, were promoted, and were retired.
     pub members: [u64; 3],
-    /// Root keys that came in the place of another.
+    /// Completed root key rotations.
     pub roots: u64,
-    /// New shares that took the place of others.
+    /// Completed resharings.
     pub sharings: u64,
-    /// Slots of HSMs that came or went.
+    /// Completed changes of HSM slots.
     pub slots: u64,
-    /// Calls that were carried out once custodians had approved them.
+    /// Calls that were executed after custodians approved them.
     pub approved: u64,
-    /// Faults that fired.
+    /// Injected faults, by kind.
     pub faults: BTreeMap<Kind, u64>,
 }
 
-/// What everybody shares.
+/// The state that all actors of a run share.
 pub struct Scene {
-    /// What the seed has decided.
+    /// The plan that the seed gave.
     pub plan: Plan,
-    /// The world's record.
+    /// The trace of the run.
     pub trace: Arc<Trace>,
-    /// Where promises are told of.
+    /// Collects the violations of invariants.
     pub board: Arc<Board>,
     /// The cluster.
     pub cluster: Arc<TestCluster>,
-    /// Every promise.
+    /// The invariant checkers.
     pub invariants: Arc<Invariants>,
-    /// Founds, administers, operates.
+    /// The operator who initializes and administers the cluster.
     pub root: Guest,
-    /// Those who hold shares.
+    /// The custodians' credentials.
     pub custodians: Vec<CustodianPapers>,
-    /// What was dealt to whom, in order.
+    /// Every share set dealt so far, oldest first.
     sharings: Mutex<Vec<Arc<Sharing>>>,
-    /// What the oracle reads sealed records with.
+    /// Decrypts the nodes' records. It is set when the cluster is initialized.
     pub eye: OnceLock<Eye>,
     /// Clients by number, from 0.
     pub clients: Vec<Guest>,
     /// Keys by number, from 0.
     pub keys: Vec<KeyName>,
-    /// Whether clients are to stop.
+    /// True if the workloads must stop.
     pub over: AtomicBool,
-    /// Read by whoever seals the region because they find something odd; in the end it is waited for that nobody does.
+    /// A custodian who seals the cluster on suspicion holds a read lock. The end of the load takes the write lock to
+    /// wait for them.
     pub alarm: tokio::sync::RwLock<()>,
-    /// A snapshot that somebody keeps.
+    /// The snapshot that the backup workload has saved.
     pub last_file: Mutex<Option<LastFile>>,
     deeds: Mutex<Vec<Deed>>,
     rights: Mutex<Vec<RightsChange>>,
@@ -164,7 +165,7 @@ pub struct Scene {
 }
 
 impl Scene {
-    /// A scene before the founding.
+    /// The state of a run before the cluster is initialized.
     pub fn new(cluster: Arc<TestCluster>, invariants: Arc<Invariants>, root: Guest) -> Arc<Scene> {
         let plan = cluster.plan.clone();
         let client = |n| Guest::new(plan.seed, "service", &format!("app{n}"));
@@ -199,43 +200,43 @@ impl Scene {
         })
     }
 
-    /// The holders of a new sharing have their shares.
+    /// Records a share set that was dealt to its custodians.
     pub fn dealt(&self, sharing: Sharing) -> Arc<Sharing> {
         let sharing = Arc::new(sharing);
         self.sharings.lock().push(sharing.clone());
         sharing
     }
 
-    /// The sharing that a header calls so.
+    /// The share set with this digest in a cluster config.
     pub fn sharing(&self, id: &Digest) -> Arc<Sharing> {
         let sharings = self.sharings.lock();
-        sharings.iter().find(|one| one.id == *id).expect("no sharing comes unseen").clone()
+        sharings.iter().find(|one| one.id == *id).expect("every share set was recorded").clone()
     }
 
-    /// What a custodian holds of another sharing than that.
+    /// The custodian's share of any share set other than `id`.
     pub fn other_share(&self, id: &Digest, custodian: usize) -> Option<Share> {
         self.sharings.lock().iter().filter(|one| one.id != *id).find_map(|one| one.share(custodian))
     }
 
-    /// As many custodians as surely have to approve what takes a quorum: one of them may have asked for it, and which shares count
-    /// changes.
+    /// A lower bound on the approvals of a call that needs a quorum of custodians. It allows for a requester who is a
+    /// custodian, and for any share set of the run.
     pub fn quorum_at_least(&self) -> usize {
         let quorums = self.sharings.lock().iter().map(|one| one.threshold.min(one.holders.len() - 1)).min();
-        quorums.expect("a founded cluster")
+        quorums.expect("an initialized cluster")
     }
 
-    /// Keys that a client may touch.
+    /// The keys that a client uses.
     pub fn keys_of(&self, client: u64) -> Vec<u64> {
         let group = client / self.plan.group;
         (group * self.plan.keys..(group + 1) * self.plan.keys).collect()
     }
 
-    /// A label that nobody has used.
+    /// A label value that has not been used yet.
     pub fn label(&self) -> u32 {
         self.labels.fetch_add(1, Ordering::Relaxed) as u32
     }
 
-    /// Writes down what was done.
+    /// Adds an operation to the history, the trace and the statistics.
     pub fn did(&self, deed: Deed) {
         let mut tally = self.tally.lock();
         match (&deed.seen, deed.ended) {
@@ -248,12 +249,12 @@ impl Scene {
         self.deeds.lock().push(deed);
     }
 
-    /// Everything that was done.
+    /// A copy of the history.
     pub fn deeds(&self) -> Vec<Deed> {
         self.deeds.lock().clone()
     }
 
-    /// Writes down a change of rights.
+    /// Records a change of rights.
     pub fn changed_rights(&self, change: RightsChange) {
         self.rights.lock().push(change);
     }
@@ -263,22 +264,22 @@ impl Scene {
         self.rights.lock().clone()
     }
 
-    /// Counts.
+    /// Updates the statistics.
     pub fn count(&self, count: impl FnOnce(&mut Tally)) {
         count(&mut self.tally.lock());
     }
 
-    /// The numbers so far.
+    /// A copy of the statistics.
     pub fn tally(&self) -> Tally {
         self.tally.lock().clone()
     }
 
-    /// Whether clients are to stop.
+    /// True if the workloads must stop.
     pub fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
-    /// A stream of chance of this run.
+    /// The generator for `purpose` in this run.
     pub fn dice(&self, purpose: &str) -> Dice {
         Dice::of(self.plan.seed, purpose)
     }

@@ -1,14 +1,14 @@
-//! From a run that breaks a promise to a smaller one that breaks the same: fewer faults, less time.
-#![allow(clippy::disallowed_methods, reason = "around the runs, not in them: the wall clock is what is asked for")]
+//! Shrinks a failing run to a smaller one that violates the same invariant, with fewer faults and less time.
+#![allow(clippy::disallowed_methods, reason = "this code is outside the simulation, and needs real time")]
 
 use crate::run::{Report, Wish, run};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Longest that is looked for a smaller run, by the wall.
+/// The limit on shrinking, in real time.
 const SHRINK_MAX: Duration = Duration::from_secs(120);
 
-/// The smallest run that was found to break the same promise, and what came of it.
+/// Returns the options and the report of the smallest run found that violates the same invariant.
 pub fn shrunk(wish: &Wish, report: &Report) -> (Wish, Report) {
     let mut search = Search { best: (wish.clone(), report.clone()), start: Instant::now() };
     search.shorter();
@@ -23,7 +23,7 @@ struct Search {
 }
 
 impl Search {
-    /// Whether a smaller run breaks the same promise; it is the best then.
+    /// Runs a candidate. If it violates the same invariant, it becomes the best, and this returns true.
     fn try_one(&mut self, wish: Wish) -> bool {
         if self.start.elapsed() > SHRINK_MAX {
             return false;
@@ -37,7 +37,7 @@ impl Search {
         same
     }
 
-    /// Ends soon after the promise broke, then sooner.
+    /// Tries to end the run soon after the violation, and then earlier still.
     fn shorter(&mut self) {
         let (wish, report) = &self.best;
         let length = wish.length.unwrap_or(report.plan.length);
@@ -64,7 +64,7 @@ impl Search {
         }
     }
 
-    /// Faults that strike before the run is over.
+    /// The numbers of the faults that are not skipped and start before the load ends.
     fn present(&self) -> Vec<usize> {
         let (wish, report) = &self.best;
         let length = wish.length.unwrap_or(report.plan.length);

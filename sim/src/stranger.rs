@@ -1,5 +1,5 @@
-//! Somebody who has stolen a node's certificate, and listens on the wires: replays what nodes said, forges transactions,
-//! and comes under other names and from other disks.
+//! An attacker who has stolen a node's certificate and sees the traffic between nodes. It replays proposals, forges
+//! transactions, and impersonates the node with another key or another disk.
 
 use crate::dice::Dice;
 use crate::network::Endpoint;
@@ -20,17 +20,17 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Frames that are remembered.
+/// How many proposals the attacker keeps.
 const HEARD_MAX: usize = 64;
-/// Longest wait for an answer.
+/// The timeout of a proposal.
 const WAIT: Duration = Duration::from_secs(15);
 
-/// Proposals as they went over the wires.
+/// The latest proposals seen on the network.
 #[derive(Default)]
 pub struct Heard(Mutex<VecDeque<Bytes>>);
 
 impl Heard {
-    /// Remembers a proposal.
+    /// Stores a proposal, and drops the oldest if there are too many.
     pub fn proposal(&self, body: &Bytes) {
         let mut heard = self.0.lock();
         if heard.len() == HEARD_MAX {
@@ -49,7 +49,7 @@ impl Heard {
     }
 }
 
-/// Has a batch proposed by a node, as whoever has these papers.
+/// Sends a proposal to a node from outside the cluster, with the given certificate.
 pub async fn propose_as(
     scene: &Scene,
     papers: Arc<[u8]>,
@@ -63,7 +63,7 @@ pub async fn propose_as(
     asked.map_or(Err(CallFailed::Late), |answer| answer.map(drop))
 }
 
-/// The stranger, with one certificate.
+/// An attacker with one stolen certificate.
 pub struct Stranger {
     scene: Arc<Scene>,
     heard: Arc<Heard>,
@@ -72,14 +72,14 @@ pub struct Stranger {
 }
 
 impl Stranger {
-    /// Has stolen the papers of some node.
+    /// An attacker who has the certificate of a random initial node.
     pub fn new(scene: &Arc<Scene>, heard: Arc<Heard>) -> Stranger {
         let dice = scene.dice("stranger");
         let victim = NodeId(dice.roll(1..scene.plan.nodes + 1));
         Stranger { scene: scene.clone(), heard, victim, dice }
     }
 
-    /// Makes trouble until the run is over.
+    /// Sends replayed and forged proposals until the load ends.
     pub async fn work(self) {
         while !self.scene.is_over() {
             tokio::time::sleep(Duration::from_millis(self.dice.roll(500..8_000))).await;
@@ -112,7 +112,7 @@ impl Stranger {
         propose_as(&self.scene, papers, to, request).await
     }
 
-    /// What was said once is said again, by whom it may be: it must not happen twice.
+    /// Replays a captured batch as the victim. The batch must not be applied twice.
     async fn replay(&self, heard: pb::ProposeRequest) {
         let to = self.target();
         let Some(envelope) = self.envelope(&heard, to, None) else { return };
@@ -121,7 +121,7 @@ impl Stranger {
         self.tell("replays a batch", to, &answer);
     }
 
-    /// A batch that nobody signed, or that the thief did.
+    /// Sends a modified batch, with its old signature or with one by the attacker's key.
     async fn forge(&self, heard: pb::ProposeRequest) {
         let to = self.target();
         let Some(envelope) = self.envelope(&heard, to, None) else { return };
@@ -152,7 +152,7 @@ impl Stranger {
         let Some(envelope) = self.envelope(&heard, to, Some(self.dice.bytes())) else { return };
         let request = pb::ProposeRequest { envelope: Some(envelope), batch: heard.batch };
         let answer = self.send(self.scene.cluster.papers(self.victim), to, request).await;
-        self.tell("comes from another disk", to, &answer);
+        self.tell("proposes with a wrong disk id", to, &answer);
         self.scene.invariants.roster.turned_away("a member on another disk", answer.as_ref().copied());
     }
 
@@ -162,12 +162,12 @@ impl Stranger {
         let request = pb::ProposeRequest { envelope: Some(envelope), batch: heard.batch };
         let papers = false_node_papers(self.scene.plan.seed, self.victim);
         let answer = self.send(papers, to, request).await;
-        self.tell("comes under another key", to, &answer);
-        self.scene.invariants.roster.turned_away("a member's number under another key", answer.as_ref().copied());
+        self.tell("proposes with a wrong key", to, &answer);
+        self.scene.invariants.roster.turned_away("a member's id with another key", answer.as_ref().copied());
     }
 
     fn tell(&self, what: &str, to: NodeId, answer: &Result<(), CallFailed>) {
         let answer = answer.as_ref().map_err(ToString::to_string);
-        self.scene.trace.tell(0, &format!("a stranger as node {} {what} at node {to}: {answer:?}", self.victim));
+        self.scene.trace.tell(0, &format!("the attacker, as node {}, {what} at node {to}: {answer:?}", self.victim));
     }
 }

@@ -1,5 +1,5 @@
-//! Many seeds: on a few threads, for a while, until one breaks a promise.
-#![allow(clippy::disallowed_methods, reason = "around the runs, not in them: the wall clock is what is asked for")]
+//! Runs many seeds on a few threads, until the time is up or one violates an invariant.
+#![allow(clippy::disallowed_methods, reason = "this code is outside the simulation, and needs real time")]
 
 use crate::invariants::Invariant;
 use crate::run::{Report, Wish, run};
@@ -10,73 +10,73 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Longest that one seed may take, by the wall: one that takes longer hangs.
+/// A seed that takes longer than this, in real time, counts as hung.
 const SEED_WAIT: Duration = Duration::from_secs(400);
 
-/// What is to be run.
+/// Which seeds to run, and for how long.
 pub struct Swarm {
-    /// Seeds that found something once.
+    /// Seeds that once found a bug. They run first.
     pub kept: Vec<u64>,
-    /// The first fresh seed; the others follow.
+    /// The first fresh seed. The others count up from it.
     pub base: u64,
-    /// No seed is begun after that, unless too few have counted yet.
+    /// No fresh seed starts after this time, unless too few have qualified.
     pub time: Duration,
-    /// Seeds that must count, however slow the machine.
+    /// How many seeds must qualify, however slow the machine is.
     pub at_least: u64,
-    /// Threads.
+    /// The number of threads.
     pub jobs: usize,
-    /// So many of the seeds are run twice.
+    /// How many seeds run twice, to check determinism.
     pub twice: u64,
     /// A bug to plant.
     pub mutant: Option<Mutant>,
-    /// Whether a promise is said to be broken in any case.
+    /// Whether each run reports a fake violation.
     pub canary: bool,
 }
 
-/// What came of it.
+/// The totals over all runs.
 #[derive(Default)]
 pub struct Outcome {
-    /// Seeds that were run.
+    /// The number of seeds that ran.
     pub seeds: u64,
-    /// Those that were long, busy and troubled enough.
+    /// The number of seeds that had enough simulated time, calls and faults.
     pub counted: u64,
-    /// All together, in the world's time.
+    /// The total simulated time.
     pub simulated: Duration,
-    /// Seeds that broke a promise.
+    /// The number of seeds that violated an invariant.
     pub violations: u64,
-    /// The first of them.
+    /// The first run that failed.
     pub broken: Option<(Wish, Report)>,
-    /// Seeds whose second run had another trace.
+    /// Seeds whose second run gave a different trace.
     pub unequal: Vec<u64>,
-    /// How many were compared.
+    /// The number of seeds that ran twice.
     pub compared: u64,
-    /// How often each promise was checked.
+    /// How often each invariant was checked.
     pub checked: BTreeMap<Invariant, u64>,
-    /// How often each fault fired.
+    /// How often each kind of fault was injected.
     pub faults: BTreeMap<String, u64>,
-    /// Rare branches: runs that were to take it, reached, taken.
+    /// For each `buggify!` branch: the runs that enabled it, and how often it was reached and forced.
     pub rare: BTreeMap<&'static str, (u64, u64, u64)>,
-    /// How often each of the three ways of a revocation was checked.
+    /// How often each of the three kinds of revocation check ran.
     pub revocations: [u64; 3],
-    /// Keys whose history was too much work to search.
+    /// The number of keys whose history was too large for the linearizability search.
     pub gave_up: u64,
-    /// Calls answered, refused, unknown; ceremonies.
+    /// The numbers of answered, refused and unknown calls, and of ceremonies.
     pub calls: (u64, u64, u64, u64),
-    /// Nodes that joined, that came to vote, and that left for ever.
+    /// The numbers of nodes that joined, were promoted, and were retired.
     pub members: [u64; 3],
-    /// Root keys and shares that took the place of others, slots that came or went, and calls that custodians had to approve.
+    /// The numbers of root key rotations, resharings, slot changes and approved calls.
     pub custody: [u64; 4],
-    /// Runs of five nodes.
+    /// The number of runs with five nodes.
     pub of_five: u64,
 }
 
 impl Outcome {
-    /// Whether more seeds are wanted when the time is up. When not even one in four counts, more of them do not help.
+    /// True if more seeds must run after the time limit. It gives up if fewer than one seed in four qualifies.
     fn wants_more(&self, at_least: u64) -> bool {
         self.counted < at_least && self.seeds < 4 * at_least
     }
 
-    /// Promises that nothing could have broken in any run.
+    /// The invariants that no run checked on a case that could have failed.
     pub fn unchecked(&self) -> Vec<Invariant> {
         Invariant::ALL.into_iter().filter(|p| self.checked.get(p).copied().unwrap_or(0) == 0).collect()
     }
@@ -112,7 +112,7 @@ impl Outcome {
     }
 }
 
-/// Runs them.
+/// Runs the seeds, and returns their totals.
 pub fn swarm(plan: &Swarm) -> Outcome {
     let (outcome, next, start) = (Mutex::new(Outcome::default()), AtomicU64::new(0), Instant::now());
     let busy: Vec<Mutex<Option<(u64, Instant)>>> = (0..plan.jobs).map(|_| Mutex::new(None)).collect();
@@ -144,7 +144,7 @@ fn work(
         let wish = Wish { seed, mutant: plan.mutant, canary: plan.canary, ..Wish::default() };
         *busy.lock() = Some((seed, Instant::now()));
         let report = run(&wish);
-        // One that is kept, and fresh ones.
+        // The determinism check takes the first seed, and then fresh ones.
         let fresh = plan.kept.len() as u64;
         if plan.twice > 0 && (number == 0 || (fresh..fresh + plan.twice - 1).contains(&number)) {
             compare(&wish, &report, outcome);
@@ -167,12 +167,12 @@ fn compare(wish: &Wish, first: &Report, outcome: &Mutex<Outcome>) {
     }
 }
 
-/// A run that never comes to an end can be stopped by nothing but the end of the process.
+/// Exits the process if a run hangs, because nothing else can stop its thread.
 fn stop_if_hung(busy: Option<(u64, Instant)>) {
     if let Some((seed, since)) = busy
         && since.elapsed() > SEED_WAIT
     {
-        eprintln!("sim: seed {seed} does not come to an end; replay with: make sim SEED={seed}");
+        eprintln!("sim: seed {seed} hangs; replay with: make sim SEED={seed}");
         std::process::exit(1);
     }
 }

@@ -1,5 +1,5 @@
-//! The cluster and the world around it: nodes with their disks, papers and clocks, each started as the daemon starts it,
-//! killed as a power cut kills it, and started again as a supervisor would.
+//! The simulated cluster: machines with their disks, credentials and clocks. It starts each node as the daemon does,
+//! crashes it as a power cut does, and restarts it as a supervisor would.
 
 mod dwelling;
 mod ends;
@@ -32,14 +32,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-/// When the world begins.
+/// The wall-clock time at which every run starts.
 pub const GENESIS_TIME: UnixMs = UnixMs(1_750_000_000_000);
-/// Why a node is lost that leaves the cluster.
-const RETIRES: &str = "it leaves the cluster";
-/// Longest that a start may take before something is wrong with it.
+/// The reason for the loss of a node that is retired.
+const RETIRES: &str = "it is being retired";
+/// A start that takes longer than this is a liveness violation.
 const START_WAIT: Duration = Duration::from_secs(120);
 
-/// What listens at a node's address; a node is behind it once it has started.
+/// Listens at a node's address. It refuses frames until the node has started, and then forwards them.
 #[derive(Default)]
 struct Porch(Mutex<Option<Arc<dyn Listener>>>);
 
@@ -52,14 +52,14 @@ impl Listener for Porch {
     }
 }
 
-/// A node's present life.
+/// A node's process, from its start until it crashes or exits.
 #[derive(Clone)]
 pub struct Life {
-    /// Which node.
+    /// The node's id.
     pub id: NodeId,
-    /// How many lives it has had, this one too.
+    /// How often the node has been started, including this time.
     pub number: u64,
-    /// Its tasks.
+    /// The runtime context that owns the process's tasks.
     pub context: Arc<Context>,
     /// The node.
     pub node: Arc<Node>,
@@ -67,27 +67,27 @@ pub struct Life {
     pub clock: Arc<SkewedClock>,
 }
 
-/// All nodes.
+/// All machines of a run, and their network.
 pub struct TestCluster {
-    /// What the seed has decided.
+    /// The plan that the seed gave.
     pub plan: Plan,
-    /// The world's record.
+    /// The trace of the run.
     pub trace: Arc<Trace>,
-    /// Where promises are told of.
+    /// Collects the violations of invariants.
     pub board: Arc<Board>,
-    /// Pages and books.
+    /// The checker of the audit logs.
     pub audit: Arc<Audit>,
-    /// The wires.
+    /// The simulated network.
     pub hub: Arc<Hub>,
     founder: Identity,
     dwellings: Mutex<BTreeMap<NodeId, Dwelling>>,
     dice: Dice,
-    /// Whether hosts still move.
+    /// True while restarted nodes may still change their address.
     moving: AtomicBool,
 }
 
 impl TestCluster {
-    /// All nodes, switched off.
+    /// Creates all machines. No node runs yet.
     pub fn new(
         plan: &Plan,
         trace: Arc<Trace>,
@@ -112,64 +112,64 @@ impl TestCluster {
         })
     }
 
-    /// All nodes' numbers: those that belong to the cluster, or are on their way into it or out of it.
+    /// The ids of all nodes that are members, or are joining or leaving.
     pub fn all(&self) -> Vec<NodeId> {
         self.dwellings.lock().iter().filter(|(_, d)| d.belongs).map(|(id, _)| *id).collect()
     }
 
-    /// Nodes that have never belonged yet.
+    /// The nodes that the plan has join later as voters.
     pub fn newcomers(&self) -> Vec<NodeId> {
         (self.plan.nodes + 1..=self.plan.nodes + self.plan.newcomers).map(NodeId).collect()
     }
 
-    /// Nodes of the other region, whether they have joined or not.
+    /// The nodes of the remote region, whether they have joined or not.
     pub fn far(&self) -> Vec<NodeId> {
         (1..=self.plan.last_node()).skip((self.plan.nodes + self.plan.newcomers) as usize).map(NodeId).collect()
     }
 
-    /// A node has joined that must follow the others from now on, and never votes.
+    /// Records that a node has joined as a permanent learner, and must keep up from now on.
     pub fn follows(&self, id: NodeId) {
         self.change(id, |dwelling| dwelling.follows = true);
     }
 
-    /// Nodes that must have in the end what the others have: those that vote, and those that only follow.
+    /// The voters and permanent learners that are healthy. All of them must catch up in the end.
     pub fn followers(&self) -> Vec<NodeId> {
         let dwellings = self.dwellings.lock();
         let follows = |d: &Dwelling| (d.counts || d.follows) && d.is_sound();
         dwellings.iter().filter(|(_, d)| follows(d)).map(|(id, _)| *id).collect()
     }
 
-    /// Nodes that vote.
+    /// The voters, including lost ones.
     pub fn counted(&self) -> Vec<NodeId> {
         self.dwellings.lock().iter().filter(|(_, d)| d.counts).map(|(id, _)| *id).collect()
     }
 
-    /// Nodes that are lost for good.
+    /// The nodes that are permanently lost or wiped.
     pub fn lost(&self) -> Vec<NodeId> {
         self.dwellings.lock().iter().filter(|(_, d)| d.lost.is_some() || d.wiped).map(|(id, _)| *id).collect()
     }
 
-    /// How many of those that vote are lost for good, or about to be.
+    /// The number of voters that are permanently lost, or about to be.
     pub fn lost_voters(&self) -> u64 {
         self.counted().len().saturating_sub(self.sound().len()) as u64
     }
 
-    /// A newcomer is switched on, with leave to join.
+    /// Gives a newcomer a join ticket, so that the supervisor starts it.
     pub fn admit(&self, id: NodeId, ticket: &str) {
         self.change(id, |dwelling| (dwelling.belongs, dwelling.ticket) = (true, Some(ticket.to_owned())));
     }
 
-    /// A node votes from now on, or does not any more.
+    /// Records whether a node is a voter.
     pub fn seat(&self, id: NodeId, votes: bool) {
         self.change(id, |dwelling| dwelling.counts = votes);
     }
 
-    /// A node is about to leave for good: it may end by itself, and is not started again.
+    /// Records that a node is about to be retired. It may then exit, and is not restarted.
     pub fn retires(&self, id: NodeId) {
         self.lose(id, RETIRES);
     }
 
-    /// A host that was never in any cluster comes, to go on with a snapshot. It knows where everybody was.
+    /// Adds a new machine on which to restore a snapshot. It is configured with the addresses of all earlier nodes.
     pub fn settles(&self) -> NodeId {
         let number = self.plan.last_node() + 1;
         let dwelling = Dwelling::new(&self.plan, &self.trace, number, true);
@@ -177,79 +177,79 @@ impl TestCluster {
         NodeId(number)
     }
 
-    /// A node is gone with its disk, and nobody speaks of it any more.
+    /// Crashes a node and removes it, with its disk, from the simulation.
     pub async fn is_gone(&self, id: NodeId) {
         self.crash(id).await;
-        self.lose(id, "is gone with all others");
+        self.lose(id, "destroyed together with all other nodes");
         self.change(id, |dwelling| (dwelling.belongs, dwelling.counts) = (false, false));
     }
 
-    /// The generation that a node has come to; none while it is off, or belongs to no cluster.
+    /// A node's current generation. `None` if it is down or belongs to no cluster.
     pub fn generation(&self, id: NodeId) -> Option<u64> {
         let life = self.life(id)?;
         life.node.ledger().view().head().map(|link| link.header.generation)
     }
 
-    /// Two nodes that go on alone are about to meet: each may end, and is not started again then.
+    /// Records that two separately recovered nodes are about to meet. Each may then exit, and is not restarted.
     pub fn meet(&self, heirs: [NodeId; 2]) {
         heirs.into_iter().for_each(|id| self.change(id, |dwelling| dwelling.torn = true));
     }
 
-    /// Whether it has met the other one, and has ended.
+    /// True if the node is marked as lost, as it is after it has detected a split brain and exited.
     pub fn has_met(&self, id: NodeId) -> bool {
         self.dwellings.lock().get(&id).is_some_and(|dwelling| dwelling.lost.is_some())
     }
 
-    /// A node may end, to go on alone.
+    /// Allows a node to exit in order to carry out a mandate.
     pub fn inherits(&self, id: NodeId) {
         self.change(id, |dwelling| dwelling.inherits = true);
     }
 
-    /// Nodes that were lost with others, and stand on their own disks.
+    /// The nodes that were lost with the quorum, know the survivor, and have an intact disk and state.
     pub fn may_come_back(&self) -> Vec<NodeId> {
         let dwellings = self.dwellings.lock();
         let may = |d: &Dwelling| d.lost.as_deref() == Some(WITH_OTHERS) && d.on_its_own_disk() && !d.hurt;
         dwellings.iter().filter(|(_, d)| may(d) && d.astray.is_none()).map(|(id, _)| *id).collect()
     }
 
-    /// One of them is started again, though the cluster has gone on without it.
+    /// Lets a lost node restart, although the cluster has recovered without it.
     pub fn comes_back(&self, id: NodeId) {
         self.change(id, |dwelling| {
             (dwelling.lost, dwelling.back, dwelling.counts, dwelling.follows) = (None, true, false, false);
         });
     }
 
-    /// Whether it has not heard yet that it has left.
+    /// True if the node was revived and has not yet learned that it was removed.
     pub fn is_back(&self, id: NodeId) -> bool {
         self.dwellings.lock().get(&id).is_some_and(|dwelling| dwelling.back)
     }
 
-    /// The present life of a node, if it is on.
+    /// The node's process, if it runs on a disk that was neither wiped nor rolled back.
     pub fn life(&self, id: NodeId) -> Option<Life> {
         self.dwellings.lock().get(&id).filter(|d| d.on_its_own_disk())?.life.clone()
     }
 
-    /// All present lives.
+    /// All running processes, except those on wiped or rolled-back disks.
     pub fn lives(&self) -> Vec<Life> {
         self.dwellings.lock().values().filter(|d| d.on_its_own_disk()).filter_map(|d| d.life.clone()).collect()
     }
 
-    /// How often each node was started, and whether it lives, on whatever disk.
+    /// For each node: how often it was started, and whether it runs, on any disk.
     pub fn starts(&self) -> BTreeMap<NodeId, (u64, bool)> {
         self.dwellings.lock().iter().map(|(id, d)| (*id, (d.lives, d.life.is_some()))).collect()
     }
 
-    /// Whether it has come in: who joins owes nothing before.
+    /// True if the node is a voter. A node that is still joining need not have all data.
     pub fn counts(&self, id: NodeId) -> bool {
         self.dwellings.lock().get(&id).is_some_and(|dwelling| dwelling.counts)
     }
 
-    /// Nodes that run on a wiped disk.
+    /// The processes that run on a wiped disk.
     pub fn wiped_lives(&self) -> Vec<Life> {
         self.dwellings.lock().values().filter(|d| d.wiped).filter_map(|d| d.life.clone()).collect()
     }
 
-    /// Nodes that are not lost for good, nor about to be.
+    /// The voters that are not permanently lost, nor about to be. They may be down for now.
     pub fn sound(&self) -> Vec<NodeId> {
         self.dwellings.lock().iter().filter(|(_, d)| d.counts && d.is_sound()).map(|(id, _)| *id).collect()
     }
@@ -269,22 +269,22 @@ impl TestCluster {
         self.dwellings.lock().get(&id).map(|dwelling| dwelling.hsm.clone())
     }
 
-    /// The key that a node signs with.
+    /// The public half of a node's identity key.
     pub fn public(&self, id: NodeId) -> claviger_core::name::VerifyingKey {
         self.dwellings.lock()[&id].key.public()
     }
 
-    /// The secret half of that key: for whoever looks that it is seen nowhere.
+    /// The secret half of a node's identity key, for the secret-leak checker.
     pub fn identity_seed(&self, id: NodeId) -> [u8; 32] {
         *self.dwellings.lock()[&id].key.seed().expose()
     }
 
-    /// A node's certificate: what a thief would have.
+    /// A node's certificate, in DER.
     pub fn papers(&self, id: NodeId) -> Arc<[u8]> {
         self.dwellings.lock()[&id].der.clone()
     }
 
-    /// Who leads, as the node itself sees it.
+    /// The first node that considers itself the leader.
     pub fn leader(&self) -> Option<NodeId> {
         let leads = |life: &Life| life.node.ledger().status().leader == Some(life.id);
         self.lives().into_iter().find(leads).map(|life| life.id)
@@ -294,81 +294,81 @@ impl TestCluster {
         self.dwellings.lock().get_mut(&id).map(change);
     }
 
-    /// Notes that a fault has given a node a reason to end by itself.
+    /// Records that a disk fault allows a node to exit, or to fail its start.
     pub fn excuse(&self, id: NodeId) {
         self.change(id, |dwelling| dwelling.excused = true);
     }
 
-    /// Takes a node out for good.
+    /// Marks a node as permanently lost, so that it is not restarted.
     pub fn lose(&self, id: NodeId, why: &str) {
-        self.trace.tell(id.0, &format!("is lost for good: {why}"));
+        self.trace.tell(id.0, &format!("permanently lost: {why}"));
         self.change(id, |dwelling| dwelling.lost = Some(why.to_owned()));
     }
 
-    /// A bit has flipped in a node's memory.
+    /// Records that a bit flipped in a node's memory after log entry `after`.
     pub fn astray(&self, id: NodeId, after: u64) {
-        self.trace.tell(id.0, "goes astray: a bit of its memory flips");
+        self.trace.tell(id.0, "diverges: a bit flips in its memory");
         let mut dwellings = self.dwellings.lock();
         dwellings.entry(id).and_modify(|dwelling| dwelling.astray = Some(after));
         dwellings.values_mut().for_each(|dwelling| dwelling.may_refuse = true);
     }
 
-    /// A sound state has come to a node that had gone astray, with a snapshot.
+    /// Records that a snapshot has replaced the state of a diverged node.
     pub fn healed(&self, id: NodeId) {
-        self.trace.tell(id.0, "a snapshot has brought it back");
+        self.trace.tell(id.0, "a snapshot has repaired its state");
         self.change(id, |dwelling| dwelling.astray = None);
     }
 
-    /// Nodes that went astray and have not noticed, and after which log entry they did.
+    /// The running nodes that have diverged without noticing, each with the log entry after which it diverged.
     pub fn stray_lives(&self) -> BTreeMap<NodeId, u64> {
         let dwellings = self.dwellings.lock();
         dwellings.iter().filter(|(_, d)| d.life.is_some()).filter_map(|(id, d)| Some((*id, d.astray?))).collect()
     }
 
-    /// The disk of a node that is off was damaged, and stays so. Whether the node starts on it all the same.
+    /// Tries to start a node on its corrupted disk, and then marks it as lost. Returns true if it started.
     pub async fn starts_hurt(self: &Arc<Self>, id: NodeId, what: &str) -> bool {
         self.change(id, |dwelling| dwelling.hurt = true);
         self.start(id).await;
-        // A life on a disk that was put back is nobody's to see elsewhere; here it counts.
+        // `process` hides a process on a rolled-back disk, but here it counts.
         let starts = self.dwellings.lock().get(&id).is_some_and(|dwelling| dwelling.life.is_some());
         self.crash(id).await;
         self.lose(id, what);
         starts
     }
 
-    /// A bit of a snapshot that a node was taking in has flipped on its disk.
+    /// Records that a bit flipped in a snapshot that the node has staged, so it may refuse that snapshot.
     pub fn flipped(&self, id: NodeId) {
         self.change(id, |dwelling| dwelling.may_refuse = true);
     }
 
-    /// Whether it may refuse a snapshot.
+    /// True if a fault gave the node a reason to refuse a snapshot.
     pub fn may_refuse(&self, id: NodeId) -> bool {
         self.dwellings.lock().get(&id).is_some_and(|dwelling| dwelling.may_refuse)
     }
 
-    /// The disk of a node was put back to what it was before.
+    /// Records that a node's disk was rolled back.
     pub fn set_back(&self, id: NodeId) {
         self.change(id, |dwelling| (dwelling.set_back, dwelling.hurt) = (true, true));
     }
 
-    /// Nodes whose disk was put back and that have not said so.
+    /// The nodes whose disk was rolled back, and that have not reported it.
     pub fn unnoticed(&self) -> Vec<NodeId> {
         let dwellings = self.dwellings.lock();
         dwellings.iter().filter(|(_, d)| d.set_back && d.lost.is_none()).map(|(id, _)| *id).collect()
     }
 
-    /// The disk of a node was wiped.
+    /// Records that a node's disk was wiped.
     pub fn wiped(&self, id: NodeId) {
-        self.trace.tell(id.0, "its disk was wiped");
+        self.trace.tell(id.0, "disk wiped");
         self.change(id, |dwelling| dwelling.wiped = true);
     }
 
-    /// Whether somebody keeps a node off.
+    /// Sets whether the supervisor must leave a node down.
     pub fn keep_off(&self, id: NodeId, off: bool) {
         self.change(id, |dwelling| dwelling.off = off);
     }
 
-    /// Switches a node on, as a supervisor would: unless it is on, meant to be off, or lost.
+    /// Starts a node, unless it is running, kept down or lost.
     pub async fn start(self: &Arc<Self>, id: NodeId) {
         let Some((number, context)) = self.prepare(id) else { return };
         let now = GENESIS_TIME.plus_ms(self.trace.elapsed().as_millis() as u64 + self.dice.roll(0..600));
@@ -383,10 +383,10 @@ impl TestCluster {
                 self.started(Life { id, number, context, node: Arc::new(node), clock });
             }
             Ok(Ok(Err(why))) => self.not_started(id, &context, &why),
-            // Power was cut in the middle of it.
+            // The node lost power while it was starting.
             Ok(Err(gone)) if gone.is_cancelled() => {}
             Ok(Err(panic)) => self.board.broke(Invariant::Sound, format!("node {id} panicked at its start: {panic}")),
-            Err(_) => self.board.broke(Invariant::Liveness, format!("node {id} does not come to the end of its start")),
+            Err(_) => self.board.broke(Invariant::Liveness, format!("node {id} hangs during its start")),
         }
     }
 
@@ -419,7 +419,7 @@ impl TestCluster {
         let identity = crate::papers::signing_key(*dwelling.key.seed().expose());
         let own = (dwelling.hsm.clone(), dwelling.ticket.as_deref());
         let config = self.config(id, identity, own, self.known(id, &dwellings));
-        // Whoever joins later has the newest release at once.
+        // Nodes that join later run the newest release from the start.
         let first = self.plan.upgrade && number == 1 && dwelling.ticket.is_none();
         let feature_level = if first { FeatureLevel::FIRST } else { FeatureLevel::SUPPORTED };
         (env, NodeConfig { feature_level, ..config })
@@ -429,13 +429,13 @@ impl TestCluster {
         let mut dwellings = self.dwellings.lock();
         let Some(dwelling) = dwellings.get_mut(&life.id) else { return };
         dwelling.nascent = None;
-        // Power was cut between the end of the start and now.
+        // The node lost power right after its start completed.
         if life.context.is_dead() {
             return;
         }
-        self.trace.tell(life.id.0, &format!("started, life {}", life.number));
+        self.trace.tell(life.id.0, &format!("started, incarnation {}", life.number));
         dwelling.excused = false;
-        // What had flipped in its memory had not come to its disk.
+        // The node started, so no bit flip in its memory had reached its disk.
         dwelling.astray = None;
         dwelling.life = Some(life.clone());
         drop(dwellings);
@@ -490,9 +490,9 @@ impl TestCluster {
         let falling = Falling(self, id);
         self.hub.leave(&self.address(id));
         context.kill();
-        // A stopped process dies of a power cut too.
+        // A paused process also dies in a power cut.
         context.go_on();
-        // Aborted tasks are dropped when the runtime comes to them.
+        // Yield, so that the runtime drops the aborted tasks.
         for _ in 0..3 {
             tokio::task::yield_now().await;
         }
@@ -501,13 +501,13 @@ impl TestCluster {
         self.may_move(id);
     }
 
-    /// Starts, again and again, whatever is off and should be on.
+    /// Restarts every node that is down and should be up, until the task is aborted.
     pub async fn supervise(self: Arc<Self>) {
         loop {
             tokio::time::sleep(Duration::from_millis(self.dice.roll(300..3_000))).await;
-            // A node that can write no pages says so in its health: whoever runs it starts it again.
+            // A node that cannot write its audit log reports that in its health, and its supervisor restarts it.
             for life in self.lives().into_iter().filter(|life| life.node.audit_log_needs_restart()) {
-                self.trace.tell(life.id.0, "is started again: its book cannot be written");
+                self.trace.tell(life.id.0, "restarts, because it cannot write its audit log");
                 self.crash(life.id).await;
             }
             for id in self.all() {
@@ -517,7 +517,8 @@ impl TestCluster {
     }
 }
 
-/// A node whose power is being cut. Its disk loses what waits when this ends, also where nobody waits for it any more.
+/// Completes a power cut. On drop, the disk loses its unsynced data, even if the task that crashed the node was
+/// aborted.
 struct Falling<'a>(&'a TestCluster, NodeId);
 
 impl Drop for Falling<'_> {
@@ -527,7 +528,7 @@ impl Drop for Falling<'_> {
     }
 }
 
-/// Why nodes are lost where one goes on alone.
-pub const WITH_OTHERS: &str = "is lost with most others";
-/// Why a node is lost that could not find the one that is left.
-pub const ASTRAY: &str = "is lost with most others, and does not know who is left";
+/// The reason for the loss of a node that went down with the quorum.
+pub const WITH_OTHERS: &str = "lost together with the quorum";
+/// The same for a node that cannot find the survivor.
+pub const ASTRAY: &str = "lost together with the quorum, and does not know the survivor";

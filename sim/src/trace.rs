@@ -1,4 +1,4 @@
-//! What happened, as a running hash: two runs of one seed must end with the same. And the dice of the world.
+//! The trace of a run, kept as a running hash. Two runs of one seed must end with the same hash.
 
 use crate::history::Moment;
 use claviger_core::crypto;
@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The world's record and its randomness. Nodes never see either.
+/// The trace of a run, with the simulator's own clock and random generator. Nodes see none of them.
 pub struct Trace {
     epoch: tokio::time::Instant,
     lines: Mutex<Lines>,
@@ -20,18 +20,18 @@ pub struct Trace {
     tales: Mutex<VecDeque<Tale>>,
 }
 
-/// Something that a reader of a failed run wants to know.
+/// A line of the trace that a failure report shows.
 #[derive(Clone, Debug)]
 pub struct Tale {
-    /// Since the start of the run.
+    /// The time since the start of the run.
     pub at: Duration,
-    /// Who: a node's number, 0 for the world, from 100 on clients.
+    /// A node's id, 0 for the simulator itself, or 100 plus a client's number.
     pub who: u64,
     /// What happened.
     pub what: String,
 }
 
-/// Tales that are kept: the newest.
+/// How many of the latest events are kept.
 const TALES_MAX: usize = 4_000;
 
 struct Lines {
@@ -41,7 +41,7 @@ struct Lines {
 }
 
 impl Trace {
-    /// Starts at the present, inside a paused runtime. `file`, if there is one, gets every line.
+    /// Starts a trace at the current time of a paused runtime. `file`, if given, receives every line.
     pub fn new(seed: u64, file: Option<std::fs::File>) -> Trace {
         Trace {
             epoch: tokio::time::Instant::now(),
@@ -52,7 +52,7 @@ impl Trace {
         }
     }
 
-    /// The world's time since the start.
+    /// The simulated time since the start of the run.
     pub fn elapsed(&self) -> Duration {
         self.epoch.elapsed()
     }
@@ -71,7 +71,7 @@ impl Trace {
         }
     }
 
-    /// Adds a line that is told again when the run fails.
+    /// Adds a line, and keeps it for the failure report.
     pub fn tell(&self, who: u64, what: &str) {
         self.note(who, what);
         let mut tales = self.tales.lock();
@@ -81,28 +81,28 @@ impl Trace {
         tales.push_back(Tale { at: self.elapsed(), who, what: what.to_owned() });
     }
 
-    /// What was told, as far as it is kept.
+    /// The events that are still kept, oldest first.
     pub fn tales(&self) -> Vec<Tale> {
         self.tales.lock().iter().cloned().collect()
     }
 
-    /// Now, different from every moment before.
+    /// The current time, as a timestamp that is later than all before it.
     pub fn moment(&self) -> Moment {
         Moment { order: self.order.fetch_add(1, Ordering::Relaxed), at: self.elapsed() }
     }
 
-    /// The hash over all lines so far, and how many there were.
+    /// The hash of all lines so far, and their number.
     pub fn digest(&self) -> (String, u64) {
         let lines = self.lines.lock();
         (hex::encode(&lines.digest[..8]), lines.count)
     }
 
-    /// A number of that range.
+    /// A uniform random number in `range`.
     pub fn roll(&self, range: Range<u64>) -> u64 {
         self.dice.lock().random_range(range)
     }
 
-    /// Yes, once in `times` on average.
+    /// True with probability `1 / times`.
     pub fn once_in(&self, times: u64) -> bool {
         self.roll(0..times) == 0
     }

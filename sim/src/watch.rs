@@ -1,4 +1,5 @@
-//! Looks on: at every frame that arrives, and again and again at every node and its disk.
+//! Feeds the invariant checkers during a run: with every frame that arrives, and periodically with the state of every
+//! node and its disk.
 
 use crate::invariants::Invariant;
 use crate::invariants::audit::Looked;
@@ -17,19 +18,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often nodes are looked at.
+/// The interval between two checks of all nodes.
 const LOOK_EVERY: Duration = Duration::from_millis(400);
-/// How often disks are searched for secrets.
+/// The disks are scanned for secrets once in this many checks.
 const SEARCH_EVERY: u64 = 250;
 
-/// Hears every frame.
+/// Passes every frame to the invariant checkers, and proposals to the attacker.
 pub struct Tap {
     invariants: Arc<Invariants>,
     heard: Arc<Heard>,
 }
 
 impl Tap {
-    /// Tells the promises, and whoever listens on the wires.
+    /// A tap that feeds `invariants` and `captured`.
     pub fn new(invariants: Arc<Invariants>, heard: Arc<Heard>) -> Arc<Tap> {
         Arc::new(Tap { invariants, heard })
     }
@@ -63,7 +64,7 @@ impl crate::network::Tap for Tap {
     }
 }
 
-/// Looks at every node as long as the run lasts.
+/// Checks all nodes periodically, until the task is aborted.
 pub async fn look_on(scene: Arc<Scene>) {
     for round in 1_u64.. {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -74,7 +75,7 @@ pub async fn look_on(scene: Arc<Scene>) {
     }
 }
 
-/// One look at every node.
+/// Checks the current state of every running node.
 pub fn look(scene: &Scene) {
     let strays = scene.cluster.stray_lives();
     for life in scene.cluster.lives() {
@@ -90,9 +91,7 @@ pub fn look(scene: &Scene) {
         scene.invariants.roster.addresses(life.id, life.number, &ledger.announcements());
         scene.invariants.raft.status(life.id, life.number, status.term, status.applied_index);
         let sound = ledger.metrics().snapshots_refused == 0 || scene.cluster.may_refuse(life.id);
-        scene
-            .board
-            .expect(Invariant::Sound, sound, || format!("node {} refuses a snapshot that nothing has harmed", life.id));
+        scene.board.expect(Invariant::Sound, sound, || format!("node {} refuses an intact snapshot", life.id));
         scene.invariants.raft.log(life.id, status.applied_index, &scene.cluster.disk(life.id));
         scene.invariants.time.node_time(life.id, life.number, status.revision.sequence, status.revision.cluster_time);
         if let Some(since) = strays.get(&life.id) {
@@ -112,41 +111,41 @@ pub fn look(scene: &Scene) {
         let inside = life.node.is_open() || life.node.ledger().view().head().is_some();
         scene
             .board
-            .expect(Invariant::MemberList, !inside, || format!("node {} belongs again, on a wiped disk", life.id));
+            .expect(Invariant::MemberList, !inside, || format!("node {} has rejoined with a wiped disk", life.id));
     }
 }
 
-/// Looks at the newest head of every book that a ledger has.
+/// Checks the signed head of every audit log in a node's view of the ledger.
 fn heads(scene: &Scene, view: &LedgerView) {
     for id in scene.cluster.all() {
         let record = view.record(&RecordKey::numbered(Table::AuditHead, id.0));
         if let Some(head) = record.and_then(|record| SignedHead::from_bytes(&record.value).ok()) {
             let own = head.head.node == id;
             scene.board.expect(Invariant::Audit, own, || {
-                format!("the head of node {} stands in the place of {id}", head.head.node)
+                format!("the audit head of node {} is stored as that of node {id}", head.head.node)
             });
             scene.invariants.audit.head(&head, &scene.cluster.public(id));
         }
     }
 }
 
-/// Has all key material watched for that a node's records hold.
+/// Adds all new key material in a node's records to the secret-leak checker.
 fn materials(scene: &Scene, view: &LedgerView) {
     let Some(eye) = scene.eye.get() else { return };
     for (what, material) in scene.keys.iter().flat_map(|name| eye.new_materials(view, name)) {
-        scene.board.expect(Invariant::Sound, material.is_some(), || format!("the oracle does not open {what}"));
+        scene.board.expect(Invariant::Sound, material.is_some(), || format!("the oracle cannot decrypt {what}"));
         scene.invariants.clear.watch_late(material.iter().map(|material| (what.clone(), material.expose())));
     }
 }
 
-/// Looks at a node's book.
+/// Checks a node's audit log.
 fn audit_log(scene: &Scene, life: &Life) {
     let (disk, key) = (scene.cluster.disk(life.id), scene.cluster.public(life.id));
     let (failed, at) = (life.node.audit_log_failed(), scene.trace.elapsed());
     scene.invariants.audit.look(&Looked { node: life.id, life: life.number, key: &key, disk: &disk, failed, at });
 }
 
-/// Searches every disk for what must not lie there in the clear.
+/// Scans every disk for unencrypted secrets.
 pub fn search_disks(scene: &Scene) {
     for id in scene.cluster.all() {
         let disk = scene.cluster.disk(id);

@@ -73,7 +73,8 @@ async fn read(
     Ok(reader.finish())
 }
 
-/// Copies a backup, and checks it as `claviger operator snapshot inspect` does. If it is damaged, names the one before.
+/// Copies a backup, and checks it as `claviger operator snapshot inspect` does. If it is damaged, the error names the
+/// previous backup.
 pub async fn fetch(
     to: &Destination,
     name: &BackupName,

@@ -15,7 +15,7 @@ use url::Url;
 
 /// Longest silence of a server before it answers, or while it sends an object.
 const SILENCE: Duration = Duration::from_secs(60);
-/// An upload gets a second more for so many bytes.
+/// The timeout of an upload grows by one second for every this many bytes.
 const UPLOAD_BYTES_PER_SECOND: u64 = 2_000;
 /// Longest time for one request: enough for two parts at once at 10 kB a second.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(1_800);
@@ -141,7 +141,7 @@ impl Bucket {
     }
 }
 
-/// The variables that name a `Key`, without the line ends that `echo` and Windows add. The rest are of other programs.
+/// The variables that name a `Key`, without the line ends that `echo` and Windows add. Other variables are ignored.
 fn settings<Key: FromStr>(prefix: &str, environment: &[(String, String)]) -> BTreeMap<String, String> {
     let is_known = |name: &str| name.starts_with(prefix) && name.to_ascii_lowercase().parse::<Key>().is_ok();
     let set = environment.iter().filter(|(name, value)| is_known(name) && !value.trim().is_empty());

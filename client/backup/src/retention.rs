@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const DAY_SECONDS: u64 = 86_400;
-/// So many of the newest backups are never deleted for their age.
+/// This many of the newest backups are never deleted for their age.
 const NEWEST_KEPT: usize = 7;
 
 /// Which backups are kept. Without any rule, all are.
@@ -27,8 +27,9 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// The backups in `all` that can be deleted now. Never `made` itself, and none with a later time than `made`.
-    /// `unchecked` were not read back, so they take the place of no other: neither among the newest, nor in their day.
+    /// The backups in `all` that can be deleted now. Never `new_backup` itself, and none with a later time. The
+    /// `unchecked` backups were not read back, so they count neither among the newest seven nor as the backup of their
+    /// day.
     pub fn expired<'a>(
         &self,
         made: &BackupName,
@@ -37,7 +38,7 @@ impl Retention {
     ) -> Vec<&'a BackupName> {
         let checked: BTreeSet<&BackupName> =
             all.iter().filter(|name| *name < made && !unchecked.contains(name)).collect();
-        let seventh = checked.into_iter().nth_back(NEWEST_KEPT - 2); // `made` is the first
+        let seventh = checked.into_iter().nth_back(NEWEST_KEPT - 2); // the new backup is the first
         let mut expired = self.beyond_the_rules(made, all, unchecked);
         expired
             .retain(|name| seventh.is_some_and(|seventh| *name < seventh) || self.outlived_its_shares(name, made, all));
@@ -79,7 +80,7 @@ impl Retention {
         names.into_iter().take(self.days.unwrap_or(0).try_into().unwrap_or(usize::MAX)).collect()
     }
 
-    /// True if newer shares open `made`, and the first backup for newer shares is old enough.
+    /// True if newer shares open `new_backup`, and the first backup for newer shares is old enough.
     fn outlived_its_shares(&self, name: &BackupName, made: &BackupName, all: &[BackupName]) -> bool {
         let newer = |other: &&BackupName| other.share_epoch > name.share_epoch && other.seconds <= made.seconds;
         let first = all.iter().filter(newer).map(|other| other.seconds).min();

@@ -166,12 +166,12 @@ pub async fn run(verb: Verb, settings: &Settings, out: &Out) -> Result<Report, F
     }
 }
 
-/// A call that waits, or was carried out.
+/// A call that waits for approvals, or was carried out.
 pub struct Shown {
     pub petition: PendingApproval,
     pub approvals: Vec<v1::Approval>,
     pub done: Option<prost_types::Timestamp>,
-    /// How many approvals it needs; 0 if it waits no more.
+    /// How many approvals the call needs; 0 if it no longer waits.
     pub wanted: u32,
 }
 
@@ -205,7 +205,7 @@ impl Shown {
         })
     }
 
-    /// The first field that is set, as `node: 4`: it tells calls of one kind apart in the list.
+    /// The first field that is set, such as `node: 4`. It distinguishes calls of the same kind in the list.
     fn about(&self) -> String {
         let all = whole(self.petition.operation, &self.petition.body).unwrap_or_default();
         all.lines()

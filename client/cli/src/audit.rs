@@ -42,7 +42,7 @@ Examples:
 /// Bytes read from a file at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// What to do with books.
+/// What to do with audit logs.
 #[derive(Subcommand)]
 pub enum Verb {
     /// Search the logs of all nodes.
@@ -59,7 +59,7 @@ pub enum Verb {
     Verify(Verify),
 }
 
-/// Which book.
+/// Which audit log.
 #[derive(Args)]
 #[command(group(ArgGroup::new("signer").required(true).args(["key", "cert"])))]
 pub struct Verify {

@@ -258,7 +258,7 @@ fn issue(ask: &Issue) -> Result<Report, Failure> {
         files::folder(folder)?;
     }
     if let Some(key) = &made_key {
-        // Only a caller's own key is replaced without a copy: that is what follows a leak.
+        // Only a caller's own key is replaced without a backup: that is done after the key has leaked.
         if is_same_node || replaced.as_ref().is_some_and(|old| old.uris != [identity.to_string()]) {
             keep_copies(&certificate_file, &key_file)?;
         }
@@ -350,7 +350,8 @@ fn usual_seconds(kind: IdentityKind) -> u64 {
     DAY_S * if kind == IdentityKind::Custodian { CUSTODIAN_DAYS } else { ISSUE_DAYS }
 }
 
-/// The end of validity, in seconds since 1970: after `days`, or else after `usual_s`; never after that of the authority.
+/// The end of validity, in seconds since 1970: after `days`, or else after `default_s`; never after that of the
+/// authority.
 fn until(days: Option<u64>, usual_s: u64, authority: &Facts) -> Result<u64, Failure> {
     let ends = authority.not_after.0 / 1_000;
     let left = ends.saturating_sub(now_s());

@@ -1,4 +1,4 @@
-//! Recognizes files that are no ciphertexts by their first bytes, before a node is asked to decrypt them.
+//! Detects files that are not ciphertexts by their first bytes, before a node is asked to decrypt them.
 
 use crate::failure::Failure;
 use claviger_client::CIPHERTEXT_EXTRA_BYTES;

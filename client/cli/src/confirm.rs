@@ -13,7 +13,8 @@ pub fn confirm(warning: &str, action: &str) -> Result<(), Failure> {
     }
 }
 
-/// Like [`confirm`], but goes on without a terminal: scripts used these commands before they asked.
+/// Like [`confirm`], but proceeds if there is no terminal: scripts already used these commands before the prompt was
+/// added.
 pub fn confirm_at_terminal(warning: &str, action: &str) -> Result<(), Failure> {
     if is_interactive() { ask(warning, action) } else { Ok(()) }
 }

@@ -66,7 +66,7 @@ struct Console<'a> {
 
 pub async fn run(ask: &Options, settings: &Settings, out: &Out) -> Result<Report, Failure> {
     let client = settings.client()?;
-    // A wrong address or certificate is told here, and not in the browser. Sealed nodes answer this, too.
+    // Report a wrong address or certificate here, and not in the browser. Sealed nodes answer this call, too.
     client.seal_status().await?;
     let taken = |why| Failure::new(format!("cannot listen on port {}: {why}", ask.port)).next("choose another --port");
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, ask.port)).await.map_err(taken)?;

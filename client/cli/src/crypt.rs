@@ -174,7 +174,7 @@ async fn oaep_parameters(client: &Client, key: &str) -> Option<(usize, Hash)> {
     }
 }
 
-/// The node cannot say which of these causes it is: that would help callers to decrypt.
+/// The node must not say which of these causes applies: that would give callers a decryption oracle.
 fn undecryptable_with_rsa(version: Option<u32>, hash: Hash) -> Failure {
     let (version, hash) = (version.map_or("the primary version".into(), |n| format!("version {n}")), hash_name(hash));
     Failure::new(format!("refused: the ciphertext cannot be decrypted with {version} of this RSA key")).next(format!(

@@ -47,7 +47,8 @@ impl Private {
         sign(&self.signing, message)
     }
 
-    /// Signs a digest with the share and with the custodian's own key, to agree to what it stands for.
+    /// Signs a digest with the share and with the custodian's own key, to consent to the action that the digest
+    /// identifies.
     pub fn agree(&self, matter: &Digest, opened: &Opened) -> v1::ShareSignature {
         let Consent { index, signature, own } =
             Consent::sign(matter, &opened.share, &opened.file.holder, |word| self.sign(word));
@@ -97,8 +98,8 @@ pub fn keygen(
     Ok((private_file, public_file, keys))
 }
 
-/// Renames a share file or a private file before another file takes its place, and says where it is: it may be the last
-/// one that opens something. Other files may be overwritten.
+/// Renames a share file or a private file before another file replaces it, and prints the new name: it may be the only
+/// file that still opens something. Other files may be overwritten.
 pub fn spare(path: &Path) -> Result<(), Failure> {
     let Ok(text) = files::text(path, SHARE_FILE_BYTES_MAX) else { return Ok(()) };
     let text = files::tidied(&text);

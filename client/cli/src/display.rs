@@ -1,4 +1,4 @@
-//! Converts values of the API to words for people and programs.
+//! Formats values of the API as text, JSON and CSV.
 
 use crate::clock;
 use crate::period;
@@ -61,7 +61,8 @@ pub fn there(count: usize, noun: &str) -> String {
     format!("{} {}", if count == 1 { "is" } else { "are" }, counted(count, noun))
 }
 
-/// One word of a command that people copy into a shell. Valid names need no quotes; a node that lies must not add commands.
+/// Quotes one word of a command that people copy into a shell. Valid names need no quotes, but a malicious node must
+/// not be able to inject commands.
 pub fn quoted(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:+=,".contains(c);
     match !word.is_empty() && word.chars().all(is_plain) {
@@ -149,7 +150,7 @@ pub fn key_json(key: &v1::Key) -> Value {
     })
 }
 
-/// It is not the last one if a signing key has a next version.
+/// The primary version. It is not the last version if a signing key already has a next one.
 pub fn primary_version(key: &v1::Key) -> Option<&v1::KeyVersion> {
     key.versions.iter().find(|version| version.number == key.primary_version)
 }
@@ -247,7 +248,7 @@ fn csv_cell(text: &str) -> String {
     if quoted { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
 }
 
-/// True if `named` is this digest. Case and blanks do not matter: people type it as it is read out to them.
+/// True if `typed` is this digest. Case and blanks do not matter: people type it as it is read out to them.
 pub fn is_named(digest: &Digest, named: &str) -> bool {
     let named: String = named.chars().filter(|c| !c.is_whitespace()).collect();
     named.eq_ignore_ascii_case(&digest.to_string())

@@ -20,7 +20,7 @@ pub const EXIT_UNUSUAL: u8 = 4;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Failure {
     pub message: String,
-    /// For programs: a word of `docs/errors.md`.
+    /// For programs: a reason code from `docs/errors.md`.
     pub reason: Box<str>,
     /// What to do about it.
     pub next: Option<String>,

@@ -162,7 +162,8 @@ pub fn text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure>
     Ok(Zeroizing::new(text))
 }
 
-/// Restores a text after QR code readers or mail programs have changed its line ends, or what stands before and after it.
+/// Normalizes a text whose line ends, byte order mark or trailing whitespace a QR code reader or a mail program has
+/// changed.
 pub fn tidied(text: &str) -> Zeroizing<String> {
     // The buffer never moves, so no copy of a secret is left in memory.
     let mut tidy = Zeroizing::new(String::with_capacity(text.len() + 1));

@@ -1,5 +1,5 @@
 //! The last state that a cluster proved to a custodian, in a file beside the custodian's private file. A cluster that
-//! shows an older state is a copy, or its disks were put back.
+//! shows an older state is a copy, or its disks were rolled back.
 
 use crate::failure::Failure;
 use crate::files::{self, Readers, at};
@@ -29,12 +29,12 @@ pub struct Trust {
 pub struct KnownCluster {
     lineage: Lineage,
     generation: u64,
-    /// SHA-256 of each link of the config chain.
+    /// SHA-256 of each signed config in the config chain.
     links: Vec<Digest>,
     /// Number of records in the audit log of each member, by node; 0 if none are proven.
     pages: BTreeMap<u64, u64>,
-    /// True if the cluster only rehearses a restore. Its state is not saved: afterwards the real cluster would seem to
-    /// have gone back.
+    /// True if the cluster only rehearses a restore. Its state is not saved: the real cluster would then seem to be
+    /// rolled back.
     rehearsal: bool,
 }
 
@@ -47,7 +47,7 @@ impl KnownCluster {
         KnownCluster { rehearsal, ..self }
     }
 
-    /// A cluster that shows nothing.
+    /// A state without any configs or audit records.
     #[cfg(test)]
     pub fn nothing(lineage: Lineage) -> KnownCluster {
         KnownCluster::of(lineage, 1, Vec::new(), BTreeMap::new())
@@ -55,8 +55,8 @@ impl KnownCluster {
 
     /// Refuses a cluster whose state is older than the saved one; else saves its state.
     ///
-    /// `begins` is the generation that one node will begin alone, with the custodians' consent. That node may have less
-    /// data, and the custodians were told so; but the saved state must be of an earlier generation.
+    /// `next_generation` is the generation that one node will begin alone, with the custodians' consent. That node may
+    /// have less data, and the custodians were told so; but the saved state must be of an earlier generation.
     pub fn compare(&self, identity: &Path, trust: Trust, begins: Option<u64>) -> Result<(), Failure> {
         let place = self.place(identity);
         let Some(newest) = self.links.len().checked_sub(1) else { return Ok(()) };
@@ -95,8 +95,9 @@ impl KnownCluster {
         Ok(())
     }
 
-    /// Notes that the custodian signs this mandate, or opens the node that has one. The nodes that it leaves out must then stay sealed: open, they
-    /// would be a second cluster, in which keys work that the first has disabled.
+    /// Saves that the custodian signs this mandate, or opens the node that has one. The nodes that the mandate leaves
+    /// out must then stay sealed. If they opened, they would form a second cluster, in which keys still work that the
+    /// first has disabled.
     pub fn note_mandate(&self, identity: &Path, generation: u64, signed: Option<&Digest>) {
         let text = format!("{generation} {}\n", signed.map(Digest::to_string).unwrap_or_default());
         let place = self.place(identity).with_extension("signed");
@@ -108,7 +109,7 @@ impl KnownCluster {
         }
     }
 
-    /// The generation that [`KnownCluster::note_mandate`] has noted, and the digest, which may be empty.
+    /// The generation that [`ProvenClusterState::save_mandate`] has saved, and the digest, which may be empty.
     fn signed(&self, identity: &Path) -> Result<Option<(u64, String)>, Failure> {
         let place = self.place(identity).with_extension("signed");
         if !place.exists() {
@@ -127,7 +128,8 @@ impl KnownCluster {
         Ok(self.signed(identity)?.is_some_and(|(signed, digest)| signed >= generation && digest != mandate.to_string()))
     }
 
-    /// Refuses a generation that the custodian has signed away. `--rolled-back` counts for one command: afterwards the guard holds again.
+    /// Refuses a generation that is older than a mandate which the custodian has signed. `--rolled-back` skips this
+    /// check for one command only.
     fn check_mandate(&self, identity: &Path, trust: Trust, begins: Option<u64>) -> Result<(), Failure> {
         let Some((signed, _)) = self.signed(identity)? else { return Ok(()) };
         if begins.unwrap_or(self.generation) >= signed || self.rehearsal || trust.rolled_back {
@@ -156,7 +158,7 @@ impl KnownCluster {
         self.generation > seen.generation || (same() && !self.has_fewer_pages(seen))
     }
 
-    /// True if some audit logs have become shorter and none longer: then all disks were put back. A single node that
+    /// True if some audit logs have become shorter and none longer: then all disks were rolled back. A single node that
     /// lies about its log cannot lock the custodians out.
     fn has_fewer_pages(&self, seen: &Seen) -> bool {
         let both = || seen.pages.iter().filter_map(|(node, pages)| self.pages.get(node).map(|now| (now, pages)));
@@ -186,7 +188,7 @@ impl KnownCluster {
 #[derive(PartialEq, Eq)]
 struct Seen {
     generation: u64,
-    /// Number of the newest link of the config chain.
+    /// Number of the newest config in the config chain.
     link: usize,
     digest: Digest,
     pages: BTreeMap<u64, u64>,
@@ -277,9 +279,9 @@ mod tests {
             assert!(refused.message.contains("older than when you last saw it"), "{older:?}");
         }
         assert!(meets(2, &[1, 2, 9], TRUST).is_ok(), "custodians have begun another generation");
-        assert!(meets(1, &[1, 2, 3, 4, 5], TRUST).is_err(), "who comes from the generation before");
+        assert!(meets(1, &[1, 2, 3, 4, 5], TRUST).is_err(), "a cluster of the previous generation is refused");
         assert!(meets(1, &[1, 2], Trust { rolled_back: true }).is_ok());
-        assert!(meets(1, &[1, 2], TRUST).is_ok(), "it was told once");
+        assert!(meets(1, &[1, 2], TRUST).is_ok(), "--rolled-back has saved the older state");
         let other = KnownCluster { lineage: Lineage([8; 32]), ..stand(1, &[6]) };
         assert!(other.compare(&identity, TRUST, None).is_ok(), "of another cluster nothing is known");
     }

@@ -18,7 +18,7 @@ pub fn read<'a, const N: usize>(text: &'a str, title: &str, names: [&str; N]) ->
     rest.is_empty().then_some(values)
 }
 
-/// Writes the text that [`read`] reads. The buffer never moves, so no copy of a secret is left in memory.
+/// Writes the text that [`parse_fields`] reads. The buffer never moves, so no copy of a secret is left in memory.
 pub fn write<const N: usize>(title: &str, fields: [(&str, &str); N]) -> Zeroizing<String> {
     let length: usize = fields.iter().map(|(name, value)| name.len() + value.len() + 6).sum();
     let mut text = Zeroizing::new(String::with_capacity(title.len() + 3 + length));

@@ -97,7 +97,7 @@ fn told(usage: &clap::Error) -> ExitCode {
     if asked_for { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The format for a usage error. clap stops at the first mistake, which may stand before `--output`.
+/// The output format for a usage error. clap stops at the first error, which may come before `--output`.
 fn format_without_clap() -> Format {
     let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let value = |option: &str, variable: &str| {

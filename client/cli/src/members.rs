@@ -545,7 +545,7 @@ mod tests {
         assert_eq!(
             awaited(&status(learner, one(4, false, voter)), 4),
             Some(Some(3)),
-            "it was to come in the place of 3"
+            "node 4 should have replaced node 3"
         );
         assert_eq!(awaited(&status(voter, one(4, true, voter)), 4), None);
         assert_eq!(awaited(&status(voter, one(4, false, learner)), 4), None);

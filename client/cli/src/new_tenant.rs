@@ -1,6 +1,6 @@
 //! Warns of a tenant's name that may be a typo. Tenants need not be created, so the cluster accepts every name.
 //!
-//! A warning is a courtesy: if a call for it fails, there is none.
+//! Warnings are best effort: if a call that is needed for one fails, no warning is printed.
 
 use crate::output::warn;
 use crate::tenant;
@@ -25,12 +25,13 @@ pub async fn warn_if_first_key(client: &Client, name: &str) {
     }
 }
 
-/// None for `default`, which is not typed.
+/// The tenant in a full name. None for `default`, which users do not type.
 fn tenant_of(name: &str) -> Option<&str> {
     name.split('/').nth(1).filter(|tenant| *tenant != "default")
 }
 
-/// Not by `ListTenants`: a program that manages keys may not call it, and would leave a denial in the audit log for each key.
+/// Does not use `ListTenants`: a program that manages keys may not call it, and would leave a denial in the audit log
+/// for each key.
 async fn has_at_most(client: &Client, tenant: &str, keys: u32) -> bool {
     let request =
         v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: keys + 1, ..Default::default() };

@@ -212,7 +212,7 @@ async fn list(client: &Client, parent: String) -> Result<Report, Failure> {
     Ok(Report::new(json!({ "objects": objects.iter().map(as_json).collect::<Vec<_>>() }), text))
 }
 
-/// The one that is deleted first comes first.
+/// Sorted by the time of deletion, earliest first.
 async fn restorable(client: &Client, parent: &str) -> Result<Vec<(v1::Object, String)>, Failure> {
     let (mut request, mut all) =
         (v1::ListRestorableObjectsRequest { parent: parent.into(), ..Default::default() }, Vec::new());

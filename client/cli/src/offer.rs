@@ -28,7 +28,7 @@ use std::time::Duration;
 
 /// With `--stay`: pause between two checks whether the share is needed again.
 const STAY_EVERY: Duration = Duration::from_secs(2);
-/// Number of checks whether the shares of others have opened the cluster, one every [`STAY_EVERY`].
+/// How often to check whether the shares of others have opened the cluster, once every [`POLL_INTERVAL`].
 const OPENS_WITHIN: u32 = 8;
 
 /// A ceremony whose key is proven to be the cluster's own.
@@ -76,7 +76,7 @@ pub fn trusted(begun: v1::BeginUnsealResponse, lineage: Option<&Lineage>, now: U
             "your share was not sent: the node's key belongs to another ceremony than the one that it shows",
         ));
     }
-    // The host has signed these four fields. The others are only the node's word.
+    // The host has signed these four fields. The others are not verified.
     let ceremony = v1::Ceremony {
         host: signed.key.host.0,
         opener: signed.key.opener.to_string(),
@@ -207,7 +207,8 @@ impl Custodian<'_> {
     }
 }
 
-/// Only a warning when the share is offered: to hold it back protects nothing any more, and the cluster may need it.
+/// When the share is offered, this is only a warning: withholding the share no longer protects anything, and the
+/// cluster may need it.
 pub const READ_BEFORE: &str = "your share was first encrypted to another person's keys, so that person can have read \
                                it: tell the other custodians, and ask for new shares (`claviger operator rekey`), \
                                dealt to public files that you have all checked";

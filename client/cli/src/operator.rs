@@ -464,7 +464,7 @@ async fn any_open(client: &Client) -> bool {
 /// Without a majority the cluster cannot be sealed as a whole, but each node that answers can.
 async fn seal_each(client: &Client) -> Report {
     let (mut sealed, mut left) = (Vec::new(), Vec::new());
-    // Together: one that hangs must not hold up the others.
+    // Call all nodes concurrently: one that hangs must not delay the others.
     let all = client.each().into_iter().map(|(endpoint, node)| async move { (endpoint, node.seal_node().await) });
     for (endpoint, answer) in join_all(all).await {
         match answer {

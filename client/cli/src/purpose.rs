@@ -1,4 +1,4 @@
-//! The call that a command exists for. Some commands read first; a denial of that read would name the wrong right.
+//! The call that a command exists to make. Some commands read first; a denial of that read would name the wrong right.
 
 use crate::args::Verb;
 use crate::{approval, custodian, key, object, operator, role, security_key, slots};

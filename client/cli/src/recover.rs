@@ -1,5 +1,5 @@
-//! `claviger operator recover` and `claviger custodian consent`: continue without a majority, by a recovery grant of
-//! the custodians. Users know it as the mandate.
+//! `claviger operator recover` and `claviger custodian consent`: continue without a majority, by a mandate of the
+//! custodians.
 
 use crate::clock;
 use crate::custody::{self, Opened};
@@ -73,7 +73,7 @@ pub struct Recover {
     with: Vec<u64>,
 }
 
-/// Asks for a recovery grant, or shows its progress.
+/// Asks for a mandate, or shows its progress.
 pub async fn begin(ask: &Recover, settings: &Settings) -> Result<Report, Failure> {
     let (endpoint, node) = one(if ask.with.is_empty() { settings.client()? } else { settings.patient_client()? })?;
     let answer = match (ask.rehearsal, ask.with.is_empty()) {
@@ -99,7 +99,7 @@ pub async fn begin(ask: &Recover, settings: &Settings) -> Result<Report, Failure
     Ok(Report::new(json!({ "mandate": shown.json, "recovery": progress_json(&recovery) }), text))
 }
 
-/// Shows the recovery grant, and signs it if `named` is its digest.
+/// Shows the mandate, and signs it if `typed_digest` is its digest.
 pub async fn consent(
     share: &Path,
     identity: &Path,
@@ -136,7 +136,7 @@ pub async fn consent(
     };
     is_meant(&mandate, named)?;
     out.progress(&shown.text)?;
-    // Before it is sent: the signature counts even if the answer is lost.
+    // Save the mandate before the signature is sent: the signature counts even if the answer is lost.
     if let Some(stand) = stand {
         stand.note_mandate(identity, mandate.generation, Some(&mandate.digest()));
     }
@@ -161,13 +161,13 @@ const BEHIND: &str = "\nATTENTION   you have seen a newer state of this cluster:
 const SIGNED_ANOTHER: &str = "\nATTENTION   you have signed another mandate for this generation. If that one is carried out too, there will be two \
                               clusters with the same keys. Do not sign before you know that it never will be";
 
-/// The first lines of a recovery grant that is only for a rehearsal.
+/// The first lines of a mandate that is only for a rehearsal.
 const REHEARSAL: &str = "\
 REHEARSAL   this node only shows that the backup can be restored and opened. It gets a copy of all keys: make sure \
 that its disk is destroyed afterwards
 ";
 
-/// If no recovery grant is asked for, the node's error is `no_ceremony`.
+/// If the node has not asked for a mandate, its error is `no_ceremony`.
 fn not_asked(error: Error) -> Failure {
     match &error {
         Error::Refused { reason, .. } if reason == "no_ceremony" => Failure::new("this node asks for no mandate now")
@@ -176,7 +176,7 @@ fn not_asked(error: Error) -> Failure {
     }
 }
 
-/// Custodians sign only the recovery grant whose digest the operator has read out.
+/// Custodians sign only the mandate whose digest the operator has read out.
 fn is_meant(mandate: &RecoveryGrant, named: &str) -> Result<(), Failure> {
     let digest = mandate.digest();
     if is_named(&digest, named) {
@@ -189,11 +189,11 @@ fn is_meant(mandate: &RecoveryGrant, named: &str) -> Result<(), Failure> {
     .next("ask the operator to read the digest out again; `claviger operator recover` shows it"))
 }
 
-/// Longest validity of a recovery grant, in milliseconds: a node asks for an hour, and another hour allows for clocks
-/// that differ.
+/// Longest validity of a mandate, in milliseconds: a node asks for an hour, and another hour allows for clocks that
+/// differ.
 const MANDATE_MS_MAX: u64 = 2 * 3_600_000;
 
-/// A recovery grant is for one node, so exactly one address must be given.
+/// A mandate is for one node, so exactly one address must be given.
 fn one(client: Client) -> Result<(Endpoint, Client), Failure> {
     let mut nodes = client.each();
     match (nodes.pop(), nodes.is_empty()) {
@@ -202,8 +202,8 @@ fn one(client: Client) -> Result<(Endpoint, Client), Failure> {
     }
 }
 
-/// Verifies the recovery grant with the node's proof. The grant must be for this cluster and its next generation, and
-/// for a node that is in the member list, or comes from outside with a snapshot.
+/// Verifies the mandate with the node's proof. The mandate must be for this cluster and its next generation, and for a
+/// node that is in the member list, or comes from outside with a snapshot.
 fn proven(
     answer: &v1::BeginRecoveryResponse,
     opened: Option<&Opened>,
@@ -246,7 +246,8 @@ struct Shown {
     text: String,
 }
 
-/// Where the node stands, by its own word; empty if it does not say. The `region` of the genesis is the same for all nodes.
+/// The location that the node reports for itself; empty if it reports none. The `region` of the genesis is the same for
+/// all nodes.
 async fn ask_location(node: &Client) -> String {
     let status = node.cluster_status().await.unwrap_or_default();
     status.nodes.into_iter().find(|one| one.node == status.node).map(|own| own.location).unwrap_or_default()
@@ -391,7 +392,10 @@ mod tests {
         }
         let refused = is_meant(&mandate(2), &digest).err().map(|why| why.message).unwrap_or_default();
         assert!(refused.contains("names another mandate"), "{refused}");
-        assert!(!refused.contains(&mandate(2).digest().to_string()), "it is to be heard, not copied");
+        assert!(
+            !refused.contains(&mandate(2).digest().to_string()),
+            "the error must not show the digest: the operator reads it out"
+        );
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub async fn rehearse(ask: &Rehearse, settings: &Settings) -> Result<Report, Fai
     let (stand, custodians) = proven(&answer, opened.file.context.lineage())?;
     stand.compare(&ask.identity, ask.trust, None)?;
     let holder = custodians.holders.iter().find(|holder| holder.index == opened.share.index());
-    // The node's list says only of the present shares to which keys they were dealt.
+    // The node lists the keys that shares were dealt to only for the current shares.
     let present = opened.file.context.epoch() == custodians.epoch;
     if present && !custody::is_meant(holder.map(|holder| &holder.keys), &private) {
         return Err(Failure::new(format!("nothing is signed: {}", offer::READ_BEFORE)));

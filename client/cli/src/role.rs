@@ -258,7 +258,7 @@ fn granted(key: &str, settings: &Settings) -> Result<String, Failure> {
 fn hash(ask: &Hash, verb: &str) -> Result<KeyHash, Failure> {
     match (&ask.key_hash, &ask.file) {
         (Some(text), _) => text.parse().map_err(|_| {
-            // Not any text: it may be a secret that was pasted.
+            // Echo the argument only if it names a file: it may be a secret that was pasted.
             let file = if Path::new(text).is_file() { quoted(text) } else { "CERTIFICATE".into() };
             Failure::new("a key hash has 64 lowercase hexadecimal digits")
                 .next(format!("to name a certificate by its file: `claviger role {verb} --file {file}`"))

@@ -82,7 +82,7 @@ mod tests {
         prepare(folder.path(), &[]).unwrap();
         std::fs::write(folder.path().join("alice.share"), b"the only one").unwrap();
         assert!(prepare(folder.path(), &[&alice, &bob]).is_err());
-        assert!(prepare(folder.path(), &[]).is_err(), "whoever it is for");
+        assert!(prepare(folder.path(), &[]).is_err(), "without holders, any share file counts");
         prepare(folder.path(), &[&bob]).unwrap();
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1, "nothing stays of the attempt");
     }

@@ -219,7 +219,7 @@ pub async fn verify(ask: Verify, settings: &Settings) -> Result<Report, Failure>
     let request = v1::VerifyRequest { name, data, digest, signature: signature.bytes.into(), version, read };
     let answer = client.verify_with(request.clone()).await;
     if matches!(&answer, Err(Error::Refused { reason, .. }) if reason == "bad_signature") {
-        // The file does not choose the version: it may come from a thief of an older one.
+        // The signature file must not choose the version: an attacker who stole an older version may have written it.
         if let Some(version) = signature.version
             && client.verify_with(v1::VerifyRequest { version, ..request.clone() }).await.is_ok()
         {

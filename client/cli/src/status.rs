@@ -276,7 +276,8 @@ pub async fn open_within(client: &Client, limit: Duration) -> Result<Report, Fai
     }
 }
 
-/// Members that are still open or do not answer after a few seconds: each may still hold the keys.
+/// Waits a few seconds for all members to seal. Returns those that are still open or do not answer: each may still hold
+/// the keys.
 pub async fn not_sealed(client: &Client) -> Result<Vec<u64>, Failure> {
     let since = Instant::now();
     loop {

@@ -150,7 +150,7 @@ fn report(transcripts: &Transcripts, wanted: Option<&Named>) -> Result<Report, F
     Ok(Report { exit, ..Report::new(json, text) })
 }
 
-/// What custodians have done, as words that their names can follow.
+/// Describes an action of custodians, as a phrase that their names can follow.
 pub fn deed_words(deed: &Deed) -> String {
     match deed {
         Deed::Opened { host, opener, .. } => {

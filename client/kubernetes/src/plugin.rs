@@ -79,7 +79,7 @@ fn key_id(key: &[u8], version: u32) -> String {
     format!("{}.{version}", hex::encode(key))
 }
 
-/// The apiserver logs the same `uid`.
+/// Logs the outcome of a call under the `uid` that the apiserver also logs, and turns an error into a gRPC status.
 fn logged<T>(call: &str, uid: &str, answer: Result<T, Error>) -> Result<T, Status> {
     let uid: String = uid.chars().take(64).collect();
     log(format_args!("{call} uid={uid:?}: {}", answer.as_ref().map_or_else(Error::to_string, |_| "ok".into())));

@@ -121,7 +121,7 @@ async fn the_cluster_is_shown_as_the_node_sees_it_that_has_heard_most() {
     for _ in 0..3 {
         let client = client(&pki, &addresses, 60_000);
         let status = tokio::time::timeout(Duration::from_secs(30), client.newest_cluster_status()).await;
-        assert_eq!(status.expect("nobody waits for who does not answer").unwrap().revision, 42);
+        assert_eq!(status.expect("the call does not wait for a silent node").unwrap().revision, 42);
     }
 }
 
@@ -135,7 +135,7 @@ async fn a_revision_that_another_program_has_seen_is_asked_for() {
     client.at_least(3);
     client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap();
     let asked: Vec<u64> = node.calls().iter().map(|call| call.min_revision).collect();
-    assert_eq!(asked, [99, 99], "neither a lesser one nor an answer takes it back");
+    assert_eq!(asked, [99, 99], "neither a lower revision nor an answer lowers min_revision");
 }
 
 #[tokio::test]

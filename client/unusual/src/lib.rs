@@ -159,7 +159,8 @@ impl Usage {
         changed && caller.keys[key].0.range(day.saturating_sub(HISTORY_DAYS) * 24..week.start() * 24).next().is_none()
     }
 
-    /// Frees what findings from the day `day` on do not need: of earlier days all but the busiest hour, and days beyond their history.
+    /// Drops the data that findings from `day` on do not need: all but the busiest hour of each earlier day, and the
+    /// days before their history.
     pub fn compact(&mut self, day: Day) {
         let oldest = day.saturating_sub(HISTORY_DAYS);
         self.keys_created.retain(|_, created| *created >= oldest);
@@ -195,7 +196,8 @@ impl Counts {
         peaks
     }
 
-    /// Each day with calls, from that of the hour `from` on, and the count of the busiest hour in its history if that has any.
+    /// Each day with calls, from the day of the hour `from` on, with the count of the busiest hour in its history, if
+    /// there were calls in it.
     fn days(&self, from: Hour) -> Vec<(Day, Option<u64>)> {
         let peaks = self.peaks((from / 24).saturating_sub(HISTORY_DAYS));
         let most = |day: Day| peaks.range(day.saturating_sub(HISTORY_DAYS)..day).map(|(_, (count, _))| *count).max();

@@ -1,4 +1,4 @@
-//! `make powercut`: power cuts under real nodes. Ends with status 0 only when no promise was broken.
+//! `make powercut`: cuts the power under real nodes. Exits with status 0 only if no guarantee was violated.
 
 use clap::{Parser, ValueEnum};
 use claviger_harness::tale::say;
@@ -59,10 +59,11 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Where everything must be there, a test that cannot run is red.
+/// Prints the missing requirements. In CI, where all of them must be installed, the test then fails; elsewhere it is
+/// skipped.
 fn unable(missing: &[String]) -> ExitCode {
     let must = std::env::var("CI").is_ok_and(|word| word == "true");
-    say(format_args!("powercut: {}, for there is missing:", if must { "FAILED" } else { "skipped" }));
+    say(format_args!("powercut: {}, because these are missing:", if must { "FAILED" } else { "skipped" }));
     missing.iter().for_each(|what| say(format_args!("  {what}")));
     if must { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

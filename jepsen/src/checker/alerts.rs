@@ -6,9 +6,10 @@ use super::truth::SIGNAL_DELAY_MAX;
 use crate::history::{History, Observation, SECOND, Signal, format_duration};
 use crate::run_folder::Nanos;
 
-/// Of scrapes and of evaluations, as `python/observers.py` sets it.
+/// The interval of scrapes and of rule evaluations, as `python/observers.py` sets it.
 const PROMETHEUS_INTERVAL: Nanos = 5 * SECOND;
-/// The metric follows, a scrape reads it, the rules are evaluated, and one more evaluation ends the `for`.
+/// Longest delay of an alert beyond its `for`: the metric changes, a scrape reads it, the rules are evaluated, and one
+/// more evaluation ends the `for`.
 const ALERT_DELAY_MAX: Nanos = SIGNAL_DELAY_MAX + 3 * PROMETHEUS_INTERVAL;
 
 /// Critical alerts with a condition of their own. They may fire while the cluster answers, and announce no outage.

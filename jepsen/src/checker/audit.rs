@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const UNSYNCED_MAX: Nanos = 100 * MILLISECOND;
 
-/// What an answer tells about its record. `None` matches any value.
+/// The fields that the audit record of an answer must have. `None` matches any value.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct RecordPattern<'a> {
     node: Option<NodeId>,
@@ -104,7 +104,7 @@ fn check_changes(history: &History, verdict: &mut CheckerVerdict) -> usize {
     checked
 }
 
-/// How often `operation` has changed the key at least, by all states of it that anyone saw.
+/// A lower bound on how often `operation` has changed the key, derived from all observed states of the key.
 fn count_effects(history: &History, key: &str, operation: Operation, calls: &[&Call]) -> usize {
     let final_states = history.final_nodes().filter_map(|(_, node)| node.keys.get(key).copied());
     let states: Vec<_> = calls.iter().filter_map(|call| call.state).chain(final_states).collect();

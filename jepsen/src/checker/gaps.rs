@@ -125,7 +125,8 @@ fn find_waits(calls: &[&Call]) -> Vec<Range<Nanos>> {
     attempts.filter_map(|attempts| Some(attempts.first()?.began..attempts.last()?.ended)).collect()
 }
 
-/// The client's round trips: its median latency before or after a switch, whichever has the voters far away.
+/// The client's normal latency: the larger of its medians before and after a switch, since the voters are far away in
+/// one of them.
 fn usual_latency(history: &History, calls: &[&Call], switch: &Range<Nanos>) -> Nanos {
     let is_calm = |call: &Call| !history.faults.iter().any(|fault| overlap(&extent(fault), &(call.began..call.ended)));
     let median = |time: Range<Nanos>| {

@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fmt, fs};
 
-/// How many sentences of one checker are printed. `verdict.json` has all.
+/// How many violations and unknowns of one checker are printed. `verdict.json` has all.
 const SENTENCES_SHOWN_MAX: usize = 8;
 
 /// Ordered from good to bad.
@@ -66,7 +66,7 @@ impl CheckerVerdict {
 /// The result of a run: `verdict.json`. Its times count from the first call, as in the timeline.
 #[derive(Debug, Serialize)]
 pub struct Verdict {
-    /// The worst of the checkers'.
+    /// The worst validity among the checkers.
     pub validity: Validity,
     pub seed: u64,
     pub calls: BTreeMap<Outcome, usize>,

@@ -5,7 +5,7 @@ use data_encoding::{BASE64, HEXLOWER, HEXUPPER};
 use memchr::memmem::Finder;
 
 pub struct SecretFinder {
-    /// Each with a description that does not give the secret away.
+    /// The byte patterns to search for, each with a description that does not reveal the secret.
     needles: Vec<(String, Finder<'static>)>,
 }
 

@@ -5,7 +5,8 @@ use crate::history::{Call, ClientKind, History, Observation, Outcome, SECOND};
 use crate::run_folder::{Nanos, NodeId};
 use std::collections::BTreeMap;
 
-/// Nothing is known about a longer time between two probes: the observer itself has stalled.
+/// If two probes are further apart than this, the observer itself has stalled, and the time between them belongs to no
+/// span.
 const PROBE_PAUSE_MAX: Nanos = 2 * SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,4 +1,4 @@
-//! The nodes' processes and disks, and the wait until the cluster is whole.
+//! The nodes' processes and disks, and the wait until the cluster is healthy.
 
 use super::interrupt::{self, retry};
 use super::operator::{CUSTODIANS, Operator, PATIENCE, Status, THRESHOLD};
@@ -36,7 +36,7 @@ pub struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// Starts the voters, founds and opens the cluster, and lets the far region join.
+    /// Starts the voters, initializes and opens the cluster, and lets the far region join.
     pub fn create(run: &'a Run, home: &'a Folder, nemeses: &[Nemesis]) -> Result<Cluster<'a>> {
         let with_role = |role| run.nodes.iter().filter(move |node| node.initial_role == role).map(|node| node.id);
         let needs_clocks = nemeses.iter().any(|nemesis| nemesis.needs_clock());

@@ -34,7 +34,7 @@ pub fn join_ids(ids: &[u64]) -> String {
     ids.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// `all` without `some`.
+/// The ids in `all` that are not in `some`.
 pub fn without(all: &[u64], some: &[u64]) -> Vec<u64> {
     all.iter().copied().filter(|id| !some.contains(id)).collect()
 }

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 pub const ADMINISTRATOR: &str = "root";
 pub const CUSTODIANS: [&str; 5] = ["ada", "ben", "cleo", "dan", "eve"];
-/// The first so many custodians open, approve and sign.
+/// The first `THRESHOLD` custodians offer shares, approve and sign.
 pub const THRESHOLD: usize = 3;
-/// How long people repeat a command that fails. Longer than any fault that may be in force meanwhile.
+/// How long a failing command is repeated. Longer than any fault that may be in force meanwhile.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 /// A command that takes longer is killed.
 const COMMAND_SECONDS_MAX: &str = "60";
@@ -140,7 +140,7 @@ impl Operator {
         serde_json::from_slice(&ran.stdout).about(format!("no status: {}", ran.stderr.trim()))
     }
 
-    /// Founds the cluster with the default rules. It is still sealed then.
+    /// Initializes the cluster with the default rules. The cluster is still sealed afterwards.
     pub fn found_cluster(&self, voters: &[NodeId]) -> Result<()> {
         let custodians = CUSTODIANS.map(|name| format!("--custodian people/{name}.custodian.pub")).join(" ");
         let founder = uri("operator", ADMINISTRATOR);

@@ -14,7 +14,8 @@ use std::path::PathBuf;
 /// All lie within the validity of the certificates, which begins five minutes before the run and lasts 90 days.
 const OFFSETS_SECONDS: [i64; 6] = [-240, -30, 30, 600, 2 * 3_600, 30 * 86_400];
 
-/// The wall clocks of the nodes. Each has a file of two 64-bit numbers: its offset, and how often it was read with one.
+/// The wall clocks of the nodes. Each has a file with two 64-bit numbers: the clock's offset, and how often the node
+/// has read the clock while it had an offset.
 pub struct Clocks {
     library: String,
     folder: PathBuf,
@@ -46,7 +47,7 @@ impl Clocks {
     }
 }
 
-/// The clocks of one voter or of most jump, and jump back.
+/// Shifts the clocks of one voter or of a majority, and later shifts them back.
 pub(super) fn jump_clocks(turn: &mut Turn) -> Result<()> {
     let victims = if turn.card.nemesis == Nemesis::ClockOne { vec![turn.pick_voter()] } else { turn.pick_majority() };
     let offset = *OFFSETS_SECONDS.choose(&mut turn.rng).about("no offset to choose from")?;

@@ -1,4 +1,4 @@
-//! The nemeses: their names, what each needs, and which function plays it.
+//! The nemeses: their names, what each needs, and which function runs it.
 
 pub mod clock;
 mod disk;
@@ -82,7 +82,7 @@ impl Nemesis {
         }
     }
 
-    /// Causes the fault, heals it, and waits until the cluster is whole.
+    /// Causes the fault, heals it, and waits until the cluster is healthy.
     fn play(self, turn: &mut Turn) -> Result<()> {
         use Nemesis::*;
         match self {

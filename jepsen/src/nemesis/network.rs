@@ -37,7 +37,7 @@ impl LinkFault {
     }
 }
 
-/// Plays any nemesis that consists of nftables rules.
+/// Runs any nemesis that consists of nftables rules.
 pub(super) fn break_links(turn: &mut Turn) -> Result<()> {
     let LinkFault { class, nodes, clients, description, rules } = plan_fault(turn.card.nemesis, turn)?;
     turn.begin_fault(class, &nodes, description).clients = clients;
@@ -68,7 +68,7 @@ pub(super) fn delay_links(turn: &mut Turn) -> Result<()> {
     turn.end_fault(packets > 0)
 }
 
-/// Runs an operator's procedure. If the card says so, one of `nemeses` begins at about the same time.
+/// Runs an operator's procedure. If the planned fault `is_disturbed`, one of `nemeses` begins at about the same time.
 pub(super) fn disturb<T>(
     turn: &mut Turn,
     nemeses: &[Nemesis],

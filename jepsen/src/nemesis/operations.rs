@@ -18,7 +18,7 @@ const DISTURBANCES: [Nemesis; 4] =
     [Nemesis::PartitionLeader, Nemesis::PartitionFollower, Nemesis::PacketLoss, Nemesis::PacketReset];
 /// What the systemd unit allows a node for stopping.
 const STOP_TIME_MAX: Duration = Duration::from_secs(45);
-/// Makes a command give up before it would be killed. It is then given again.
+/// Makes a command give up before it would be killed. The command is then run again.
 const WAIT: &str = "--wait 30";
 
 /// `lost-node.md`. In half of the cases the old node still runs.

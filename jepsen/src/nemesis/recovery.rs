@@ -88,7 +88,7 @@ fn request_mandate(operator: &Operator, survivor: NodeId, left: &[NodeId]) -> Re
     Mandate::deserialize(&answer["mandate"]).about("the mandate")
 }
 
-/// The abandoned nodes get their power back before their link, and all custodians are called to open them.
+/// Restarts the abandoned nodes while they are still cut off, and has all custodians try to open them.
 fn try_to_open(cluster: &mut Cluster, abandoned: &[NodeId]) -> Result<()> {
     cluster.start_nodes(abandoned)?;
     let operator = &cluster.operator;

@@ -47,7 +47,7 @@ impl Card {
         Card { nemesis, hold, is_disturbed: rng.random_ratio(1, 3), seed: rng.random() }
     }
 
-    /// About how long it takes, with the recovery and the calm.
+    /// About how long the fault takes, including the recovery and the calm time after it.
     pub fn estimate_time(&self) -> Duration {
         let seconds = match self.nemesis {
             Nemesis::MemberResize | Nemesis::RegionSwitch => 10,
@@ -67,9 +67,9 @@ pub struct Schedule {
     pub topology: Topology,
     /// Each of these must happen.
     pub nemeses: Vec<Nemesis>,
-    /// True if the seed chose `nemeses` by their estimated times. The run then goes on until each has had its turn.
+    /// True if the seed chose `nemeses` by their estimated times. The run then continues until each has run once.
     pub may_overrun: bool,
-    /// Shuffled decks of `nemeses`, one after the other: more cards than the time allows.
+    /// Several rounds of `nemeses`, each shuffled: more faults than the time allows.
     pub cards: Vec<Card>,
     /// A recovery leaves too few nodes for other faults, so it comes last and once.
     pub recovery: Option<Card>,
@@ -108,7 +108,7 @@ impl Schedule {
         }
         let recovery = cards.iter().position(|card| card.nemesis == Nemesis::Recovery).map(|index| cards.remove(index));
         let repeatable: Vec<Nemesis> = cards.iter().map(|card| card.nemesis).collect();
-        // A second deck is always there, for the nemeses whose first fault had no effect.
+        // There is always a second round, for the nemeses whose first fault had no effect.
         while !cards.is_empty() && (cards.len() == repeatable.len() || CALM * (cards.len() as u32) < duration) {
             cards.extend(deal_deck(&repeatable, &mut rng));
         }

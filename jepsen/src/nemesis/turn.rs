@@ -1,4 +1,4 @@
-//! Plays a schedule card by card, and records each fault in `faults.jsonl`.
+//! Runs the faults of a schedule one by one, and records each in `faults.jsonl`.
 
 use super::Nemesis;
 use super::schedule::{CALM, Card, Schedule};
@@ -13,7 +13,7 @@ use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use std::time::{Duration, Instant};
 
-/// Plays the schedule until its time is over.
+/// Runs the schedule until its time is over.
 pub fn play_schedule(schedule: &Schedule, cluster: &mut Cluster, network: &Network) -> Result<()> {
     let (run, started) = (cluster.run, Instant::now());
     let reserved = schedule.recovery.as_ref().map_or(Duration::ZERO, Card::estimate_time);
@@ -34,7 +34,7 @@ pub fn play_schedule(schedule: &Schedule, cluster: &mut Cluster, network: &Netwo
 }
 
 fn play_card(card: &Card, cluster: &mut Cluster, network: &Network, started: Instant) -> Result<()> {
-    let leader = cluster.await_whole().about("the cluster is not whole, though no fault is in force")?;
+    let leader = cluster.await_whole().about("the cluster is not healthy, though no fault is in force")?;
     let rng = ChaCha8Rng::seed_from_u64(card.seed);
     let mut turn = Turn { cluster, network, card: *card, rng, leader, started, faults: Vec::new() };
     if let Err(error) = card.nemesis.play(&mut turn) {
@@ -45,21 +45,21 @@ fn play_card(card: &Card, cluster: &mut Cluster, network: &Network, started: Ins
     interrupt::sleep(CALM)
 }
 
-/// What a nemesis works with while it plays one card.
+/// The context in which a nemesis runs one planned fault.
 pub(super) struct Turn<'t, 'c> {
     pub cluster: &'t mut Cluster<'c>,
     pub network: &'t Network,
     pub card: Card,
     pub rng: ChaCha8Rng,
-    /// The leader when the cluster was last whole.
+    /// The leader when the cluster was last healthy.
     pub leader: NodeId,
     started: Instant,
-    /// The card's fault, and perhaps one that interferes with it.
+    /// The planned fault, and perhaps one that interferes with it.
     faults: Vec<Fault>,
 }
 
 impl Turn<'_, '_> {
-    /// A record of a fault that begins now.
+    /// Prints the fault's description, and returns a record of it that begins now.
     pub fn describe_fault(&self, nemesis: Nemesis, class: FaultClass, nodes: &[NodeId], description: String) -> Fault {
         say(format_args!("{:>5} s  {nemesis}: {description}", self.started.elapsed().as_secs()));
         Fault {
@@ -81,29 +81,29 @@ impl Turn<'_, '_> {
         }
     }
 
-    /// Notes that the card's fault begins now.
+    /// Records that the planned fault begins now.
     pub fn begin_fault(&mut self, class: FaultClass, nodes: &[NodeId], description: String) -> &mut Fault {
         let fault = self.describe_fault(self.card.nemesis, class, nodes, description);
         self.faults.insert_mut(0, fault)
     }
 
-    /// The card's fault.
+    /// The record of the planned fault.
     pub fn fault(&mut self) -> Result<&mut Fault> {
         self.faults.first_mut().about("no fault has begun")
     }
 
-    /// Adds a fault that interfered with the card's, and is healed.
+    /// Adds a fault that interfered with the planned one, and is healed.
     pub fn add_disturbance(&mut self, fault: Fault) {
         self.faults.push(fault);
     }
 
-    /// Leaves the fault in force for the card's time.
+    /// Leaves the fault in force for the planned time.
     pub fn hold_fault(&self) -> Result<()> {
         interrupt::sleep(self.card.hold)
     }
 
-    /// Notes that the card's fault is healed, and waits until the cluster is whole. If it does not get whole, the fault is
-    /// recorded so, and the run ends.
+    /// Records that the planned fault is healed, and waits until the cluster is healthy. If it does not become healthy,
+    /// the fault is recorded as not recovered, and the run ends.
     pub fn await_recovery(&mut self, took_effect: bool) -> Result<()> {
         let fault = self.fault()?;
         fault.took_effect = took_effect;

@@ -1,4 +1,4 @@
-//! After a cut: everything that was acknowledged is held against what each node shows.
+//! The checks after a cut: compares everything that was acknowledged with what each node returns.
 
 use super::history::{History, Kept, Wrong};
 use claviger_client::v1::{Key, ListKeysRequest};
@@ -13,36 +13,36 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Keys of one page: each brings all its versions.
+/// Keys per page of a listing. Each key comes with all its versions.
 const PAGE: u32 = 64;
 /// Ciphertexts that are opened at the same time.
 const AT_ONCE: usize = 16;
-/// How often a node is asked again that could not answer, and how long is waited in between.
+/// How often an unavailable node is tried, and the pause between two tries.
 const TRIES: usize = 20;
 const BETWEEN: Duration = Duration::from_millis(500);
 
-/// What was looked at, and what was found wrong.
+/// How much was checked, and the anomalies found.
 #[derive(Debug, Default)]
 pub struct Verdict {
-    /// Acknowledged versions, held against each node.
+    /// Acknowledged key versions that were compared with each node.
     pub versions: u64,
     /// Ciphertexts that were opened.
     pub ciphertexts: u64,
-    /// Pages of all books.
+    /// Records in all audit logs.
     pub pages: u64,
     /// Empty when all is well.
     pub wrongs: Vec<Wrong>,
 }
 
 impl Verdict {
-    /// Of nothing but what is wrong.
+    /// A report with these anomalies and no counts.
     pub fn wrong(wrongs: Vec<Wrong>) -> Verdict {
         Verdict { wrongs, ..Verdict::default() }
     }
 }
 
-/// Looks at everything, at these nodes, which are open. What is wrong with keys is told at once: the rest would follow
-/// from it.
+/// Checks keys, ciphertexts and audit logs on these open nodes. Stops after the keys if they show anomalies, because
+/// the other checks would only repeat them.
 pub async fn everything(cluster: &Cluster, nodes: &[u64], histories: &[&History]) -> Result<Verdict> {
     let mut verdict = Verdict { versions: histories.iter().map(|h| h.versions()).sum(), ..Verdict::default() };
     for &node in nodes {
@@ -59,7 +59,7 @@ pub async fn everything(cluster: &Cluster, nodes: &[u64], histories: &[&History]
     Ok(verdict)
 }
 
-/// A client of one node.
+/// A client that asks only this node.
 fn only(cluster: &Cluster, who: &Credentials, node: u64) -> Result<Client> {
     let address = cluster.node(node)?.address().to_string();
     let found = load::client(cluster, who)?.each().into_iter().find(|(endpoint, _)| endpoint.authority() == address);
@@ -80,7 +80,7 @@ async fn all_keys(reader: &Client) -> Result<BTreeMap<String, Key>> {
     }
 }
 
-/// Every kept ciphertext is opened by one node, by turns.
+/// Decrypts every sampled ciphertext, on the nodes in turn.
 async fn ciphertexts(cluster: &Cluster, nodes: &[u64], histories: &[&History], verdict: &mut Verdict) -> Result<()> {
     let openers = nodes.iter().map(|&node| only(cluster, &cluster.service, node)).collect::<Result<Vec<_>>>()?;
     let openers = Arc::new(openers);
@@ -109,7 +109,7 @@ async fn opened(opener: &Client, kept: Kept) -> Option<Wrong> {
     }
 }
 
-/// A node that cannot answer yet is asked again: what it says then is what counts.
+/// Retries a call while the node is unavailable. Returns the last result.
 async fn patiently<T, Called: Future<Output = Result<T, Error>>>(call: impl Fn() -> Called) -> Result<T, Error> {
     for _ in 1..TRIES {
         match call().await {
@@ -124,7 +124,7 @@ fn books(cluster: &Cluster, verdict: &mut Verdict) {
     for node in &cluster.nodes {
         match book::verify(cluster, node.id()) {
             Ok(pages) => verdict.pages += pages,
-            Err(why) => verdict.wrongs.push(Wrong::Twisted(format!("the book of node {}: {why}", node.id()))),
+            Err(why) => verdict.wrongs.push(Wrong::Twisted(format!("the audit log of node {}: {why}", node.id()))),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Disks that fail or are damaged under one node: it says so by name or nothing rested on it, the cluster answers rightly
-//! throughout, and with its disk mended the node is back with everything.
+//! Disk faults under one node. The node must name the fault, unless no needed data was hit. The cluster must answer
+//! correctly throughout. Once its disk is repaired, the node must come back with all data.
 
 use super::grounds::{Grounds, named};
 use super::history::Wrong;
@@ -19,37 +19,37 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const FAIL_ONCE: &str = include_str!("fail_once.c");
-/// Who has the bad disk.
+/// The node with the faulty disk.
 const VICTIM: u64 = 3;
 const NAMED_WITHIN: Duration = Duration::from_secs(30);
 const WRITING: Duration = Duration::from_millis(1_500);
-/// Bytes of tables that are flipped, at most, until one is noticed.
+/// Most bytes of tables that are flipped, one after another, until the node notices one.
 const TABLE_FLIPS_MAX: usize = 8;
 /// Length of a write that is torn, in bytes.
 const TORN_BYTES: u64 = 64 << 10;
-/// What reaches a disk whole or not at all, in bytes.
+/// The unit that a disk writes atomically, in bytes.
 const PAGE_BYTES: u64 = 4 << 10;
 /// Blocks and headers of RocksDB's log, in bytes, and the type of a write's first fragment of several.
 const LOG_BLOCK_BYTES: u64 = 32 << 10;
 const LOG_HEADER_BYTES: u64 = 7;
 const FIRST_FRAGMENT: u8 = 2;
-/// The first key of the first writer, which stands from the start.
+/// The first key of the first writer. It exists from the start.
 const WITNESS: &str = "tenants/default/keys/w1-1";
 
 /// What happens to the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// One sync answers EIO; the next would answer yes.
+    /// One sync fails with EIO. The next one would succeed.
     SyncFails,
     /// The file system is full for a while.
     Full,
-    /// The power went while a write was under way: the log has its full length, and pages of the write are not there.
+    /// The power failed during a write: the log has its full length, but some pages of the write are missing.
     Torn,
-    /// A byte of a file is another than was written.
+    /// One bit of a file is flipped.
     Flip(DamageTarget),
 }
 
-/// Whose byte is flipped.
+/// The kind of file in which a bit is flipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DamageTarget {
     /// A sorted table of RocksDB.
@@ -58,14 +58,14 @@ pub enum DamageTarget {
     WriteAhead,
     /// Its list of files.
     Manifest,
-    /// The marks of how far the log was durable.
+    /// The watermarks, which record how far the log was durable.
     Mark,
-    /// The audit book.
+    /// The audit log.
     Book,
 }
 
 impl Damage {
-    /// All of them, in the order that they are played in.
+    /// All faults, in the order in which they are injected.
     pub const ALL: [Damage; 8] = [
         Damage::SyncFails,
         Damage::Full,
@@ -85,13 +85,13 @@ impl Damage {
             Damage::Flip(DamageTarget::Table) => "a flipped byte in a table (SST)",
             Damage::Flip(DamageTarget::WriteAhead) => "a flipped byte in the write-ahead log",
             Damage::Flip(DamageTarget::Manifest) => "a flipped byte in the MANIFEST",
-            Damage::Flip(DamageTarget::Mark) => "a flipped byte in the marks beside the tables",
-            Damage::Flip(DamageTarget::Book) => "a flipped byte in the audit book",
+            Damage::Flip(DamageTarget::Mark) => "a flipped byte in the watermarks beside the tables",
+            Damage::Flip(DamageTarget::Book) => "a flipped byte in the audit log",
         }
     }
 }
 
-/// Plays all of them on one cluster; answers what was wrong.
+/// Injects all faults into one cluster, one after another. Returns the anomalies.
 pub async fn all(lots: &mut Lots) -> Result<Vec<Wrong>> {
     let mut flag = PathBuf::new();
     let mut grounds = Grounds::init(lots, |cluster| {
@@ -122,7 +122,7 @@ pub async fn all(lots: &mut Lots) -> Result<Vec<Wrong>> {
     Ok(wrongs)
 }
 
-/// What was seen, for people, and what was wrong.
+/// A description of what happened, and the anomalies.
 type Seen = (String, Vec<Wrong>);
 
 async fn writing(grounds: &mut Grounds) -> Result<Crew> {
@@ -163,7 +163,7 @@ async fn full(grounds: &mut Grounds) -> Result<Seen> {
     Ok((seen, wrongs))
 }
 
-/// Nobody was told that such a write was done: the node comes back without a word.
+/// A torn write was never acknowledged, so the node must restart without an error.
 async fn torn(grounds: &mut Grounds, lots: &mut Lots) -> Result<Seen> {
     let crew = writing(grounds).await?;
     grounds.rest(crew).await?;
@@ -177,8 +177,8 @@ async fn torn(grounds: &mut Grounds, lots: &mut Lots) -> Result<Seen> {
     Ok((seen, grounds.come_back(&[VICTIM]).await?.wrongs))
 }
 
-/// A write as it follows in a log of that length, of which the first pages reached the disk: its first fragment, which goes
-/// to the end of a block (`db/log_format.h` of RocksDB), and zeroes.
+/// The bytes of a torn write at the end of a log of this length. Only the first `arrived` bytes reached the disk: the
+/// first fragment, which runs to the end of a block (`db/log_format.h` of RocksDB). The rest is zeroes.
 fn half_written(length: u64, arrived: u64, lots: &mut Lots) -> Vec<u8> {
     let room = LOG_BLOCK_BYTES - length % LOG_BLOCK_BYTES;
     let (padding, room) = if room <= LOG_HEADER_BYTES { (room, LOG_BLOCK_BYTES) } else { (0, room) };
@@ -199,7 +199,7 @@ fn newest_log(tables: &Path) -> Result<PathBuf> {
     logs.filter(|file| fs::metadata(file).is_ok_and(|m| m.len() > 0)).max().about("no write-ahead log")
 }
 
-/// Waits until the node has ended.
+/// Waits until the victim has exited. False after the timeout.
 async fn ends(grounds: &mut Grounds) -> Result<bool> {
     let (started, node) = (Instant::now(), grounds.cluster.node_mut(VICTIM)?);
     while !node.has_ended()? {
@@ -211,7 +211,7 @@ async fn ends(grounds: &mut Grounds) -> Result<bool> {
     Ok(true)
 }
 
-/// Waits until the node refuses by name, or has ended.
+/// Waits until the victim refuses a call as `book_full`. False if it exits first, or after the timeout.
 async fn refuses(grounds: &mut Grounds) -> Result<bool> {
     let started = Instant::now();
     while started.elapsed() < NAMED_WITHIN && !grounds.cluster.node_mut(VICTIM)?.has_ended()? {
@@ -224,17 +224,18 @@ async fn refuses(grounds: &mut Grounds) -> Result<bool> {
     Ok(false)
 }
 
-/// What the node said of it, and what is wrong where it ended without a name for it.
+/// Describes the victim's state and the cause in its log. Also returns an anomaly if it exited without logging a cause.
 fn said_of(grounds: &Grounds, ended: bool) -> Result<(String, Option<Wrong>)> {
     let said = grounds.said(VICTIM)?;
     let line = named(&said);
     let unnamed = ended && line.is_none();
     let seen =
-        format!("the node {}: {}", if ended { "ended" } else { "runs" }, line.unwrap_or("without a name for it"));
-    Ok((seen, unnamed.then(|| Wrong::Stuck("the node ended without a name for what was wrong".into()))))
+        format!("the node {}: {}", if ended { "ended" } else { "runs" }, line.unwrap_or("no known cause in its log"));
+    Ok((seen, unnamed.then(|| Wrong::Stuck("the node exited without logging a known cause".into()))))
 }
 
-/// Flips one byte; of tables one after the other until one is noticed, since a table may hold what nobody reads any more.
+/// Flips one bit. In tables it flips further ones until the node notices, because a table may hold data that is no
+/// longer read.
 async fn flip(grounds: &mut Grounds, place: DamageTarget, lots: &mut Lots) -> Result<Seen> {
     for _ in 1..TABLE_FLIPS_MAX {
         let (seen, wrongs, noticed) = flip_once(grounds, place, lots).await?;
@@ -250,7 +251,8 @@ async fn flip(grounds: &mut Grounds, place: DamageTarget, lots: &mut Lots) -> Re
     Ok((seen, wrongs))
 }
 
-/// Flips a byte while the node is down, starts it, and flips it back if that was refused, which is told last.
+/// Flips a bit while the node is down, starts the node, and flips the bit back if the node reported it. The last value
+/// is true if it did.
 async fn flip_once(grounds: &mut Grounds, place: DamageTarget, lots: &mut Lots) -> Result<(String, Vec<Wrong>, bool)> {
     let crew = writing(grounds).await?;
     grounds.rest(crew).await?;
@@ -271,7 +273,8 @@ async fn flip_once(grounds: &mut Grounds, place: DamageTarget, lots: &mut Lots) 
     Ok((seen, grounds.come_back(&[VICTIM]).await?.wrongs, true))
 }
 
-/// Takes back a flip of a table that nobody noticed, else it would be noticed in place of the next. The table may be gone.
+/// Reverts an unnoticed flip in a table, which might otherwise be noticed in place of the next one. The table may be
+/// gone.
 async fn unflip(grounds: &mut Grounds, place: DamageTarget, file: &Path, offset: u64) -> Result<Vec<Wrong>> {
     if place != DamageTarget::Table {
         return Ok(Vec::new());
@@ -284,7 +287,7 @@ async fn unflip(grounds: &mut Grounds, place: DamageTarget, file: &Path, offset:
 }
 
 impl DamageTarget {
-    /// The largest file of its kind: the one that most rests on.
+    /// The largest file of this kind, which holds the most data.
     pub fn file(self, data: &Path) -> Result<PathBuf> {
         let (folder, mine): (_, fn(&str) -> bool) = match self {
             DamageTarget::Table => ("tables", |name| name.ends_with(".sst")),
@@ -298,8 +301,8 @@ impl DamageTarget {
         files.max_by_key(|file| fs::metadata(file).map_or(0, |m| m.len())).about(format!("no file for {self:?}"))
     }
 
-    /// What is wrong when nothing was named. A table may hold what nobody reads any more. Everything else is read at a start,
-    /// whole.
+    /// Adds an anomaly if the node reported nothing. Tables are exempt, because they may hold data that is no longer
+    /// read. All other files are read completely at each start.
     fn unnamed(self, mut wrongs: Vec<Wrong>) -> Vec<Wrong> {
         match self {
             DamageTarget::Table => {}
@@ -312,9 +315,9 @@ impl DamageTarget {
         wrongs
     }
 
-    /// The words by which the damage was named; nothing when there was none, or when something worse was seen.
+    /// The message that reports the damage. None if there is none, or if there is a worse anomaly.
     fn named(self, wrongs: &[Wrong]) -> Option<String> {
-        let book = format!("the book of node {VICTIM}");
+        let book = format!("the audit log of node {VICTIM}");
         let mine = |line: &str| self == DamageTarget::Book && line.starts_with(&book);
         let mut name = None;
         for wrong in wrongs {
@@ -329,7 +332,7 @@ impl DamageTarget {
     }
 }
 
-/// A place in the first half of a file.
+/// A random offset in the first half of a file.
 pub fn somewhere_early(file: &Path, lots: &mut Lots) -> Result<u64> {
     let length = fs::metadata(file).about(file.display())?.len();
     Ok(length / 8 + lots.below(length * 3 / 8))

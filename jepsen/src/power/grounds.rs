@@ -1,4 +1,4 @@
-//! Where power is cut: a cluster of three, each node on a volume of its own, with its writers.
+//! The cluster whose power is cut: three nodes, each on its own volume, and the writers that load them.
 
 use super::check::{self, Verdict};
 use super::history::{History, Wrong};
@@ -15,24 +15,24 @@ use std::time::{Duration, Instant};
 
 /// How long nodes may take from their start until all of them are open.
 const OPEN_WITHIN: Duration = Duration::from_secs(90);
-/// Nodes that can go on without the others.
+/// The number of nodes in a majority.
 const MAJORITY: usize = 2;
 const TRY_AGAIN_AFTER: Duration = Duration::from_millis(300);
 
-/// The cluster with everything below it.
+/// The cluster with its volumes and writers.
 pub struct Grounds {
-    // First: its folder's guardian ends the processes before the volumes are unmounted.
+    // Declared first, so that it is dropped first: that ends the processes before the volumes are unmounted.
     /// The cluster.
     pub cluster: Cluster,
     /// One for each node, in their order.
     pub volumes: Vec<Volume>,
     writers: Vec<Writer>,
-    /// How much each node's log had said when it was last started.
+    /// The length of each node's log when the node was last started.
     heard: Vec<usize>,
 }
 
 impl Grounds {
-    /// Founds one. `prepare` may put something between the nodes and their disks.
+    /// Starts and initializes a cluster. `prepare` may put a shim between the nodes and their disks.
     pub async fn init(lots: &mut Lots, prepare: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<Grounds> {
         let mut cluster = Cluster::prepare(3, "powercut")?;
         let mut volumes = Vec::new();
@@ -52,18 +52,18 @@ impl Grounds {
         Ok(grounds)
     }
 
-    /// Sets the writers to work.
+    /// Starts the writers.
     pub fn write(&mut self) -> Result<Crew> {
         Crew::start(&self.cluster, std::mem::take(&mut self.writers))
     }
 
-    /// Has them stop.
+    /// Stops the writers, and takes them back with their histories.
     pub async fn rest(&mut self, crew: Crew) -> Result<()> {
         self.writers = crew.stop().await?;
         Ok(())
     }
 
-    /// What the writers were told.
+    /// The history of each writer.
     pub fn histories(&self) -> Vec<&History> {
         self.writers.iter().map(|writer| &writer.history).collect()
     }
@@ -79,9 +79,9 @@ impl Grounds {
         usize::try_from(id).ok().and_then(|i| self.volumes.get(i.checked_sub(1)?)).about("no such volume")
     }
 
-    /// Cuts the power of these nodes at one moment: they fall silent, what is on its way to their disks is lost, and they end.
-    /// Silent first, for a sync under way can be told that all is well while its filesystem shuts down, and without power nobody
-    /// would hear of that.
+    /// Cuts the power of these nodes at one moment: stops the processes, drops their unsynced writes, and kills them.
+    /// They are stopped first because a sync can report success while its file system shuts down, and a machine without
+    /// power could not pass that on.
     pub fn cut(&mut self, nodes: &[u64]) -> Result<()> {
         for &id in nodes {
             process::kill(self.cluster.node(id)?.pid().about("not running")?, Signal::STOP)?;
@@ -94,7 +94,7 @@ impl Grounds {
         Ok(())
     }
 
-    /// Mounts the volumes of these nodes anew.
+    /// Unmounts the volumes of these nodes, and mounts them again.
     pub fn remount(&self, nodes: &[u64]) -> Result<()> {
         for &id in nodes {
             self.volume(id)?.unmount()?;
@@ -103,7 +103,7 @@ impl Grounds {
         Ok(())
     }
 
-    /// Starts these nodes, has custodians open them, and looks at everything.
+    /// Starts these nodes, lets custodians open them, and runs all checks.
     pub async fn come_back(&mut self, nodes: &[u64]) -> Result<Verdict> {
         self.note_logs()?;
         for &id in nodes {
@@ -113,12 +113,11 @@ impl Grounds {
         if let Err(why) = self.open().await {
             return Ok(Verdict::wrong(self.why_not(&why)?));
         }
-        // What a node says of itself comes first: the rest mostly follows from it.
+        // Exits are reported first, because they usually cause the other anomalies.
         let mut wrongs = self.ends()?;
         let running = self.running()?;
         if running.len() < MAJORITY {
-            // Whoever is left may still name a leader that is gone, and answers nobody: each question would be waited for in
-            // vain.
+            // Without a majority no node can answer, so every check would only time out.
             return Ok(Verdict::wrong(wrongs));
         }
         let mut verdict = check::everything(&self.cluster, &running, &self.histories()).await?;
@@ -129,7 +128,7 @@ impl Grounds {
         Ok(Verdict { wrongs, ..verdict })
     }
 
-    /// Has custodians open whatever is sealed, until all nodes are open but those that have ended.
+    /// Lets custodians open the sealed nodes, until all running nodes are open.
     async fn open(&mut self) -> Result<()> {
         let started = Instant::now();
         loop {
@@ -167,7 +166,7 @@ impl Grounds {
         Ok(running)
     }
 
-    /// Why the cluster did not come back: who ended, who says something of its disk, or just what went wrong.
+    /// Why the cluster did not open: nodes that exited, a node that logged a disk fault, and the error itself.
     fn why_not(&mut self, trouble: &HarnessError) -> Result<Vec<Wrong>> {
         let mut wrongs = self.ends()?;
         for id in self.cluster.nodes.iter().map(Node::id) {
@@ -178,7 +177,7 @@ impl Grounds {
         Ok(wrongs)
     }
 
-    /// Nodes that ended since they were started, with what they said last.
+    /// An anomaly for each node that has exited since its last start, with the cause from its log.
     pub fn ends(&mut self) -> Result<Vec<Wrong>> {
         let mut wrongs = Vec::new();
         for (node, &heard) in self.cluster.nodes.iter_mut().zip(&self.heard) {
@@ -190,7 +189,7 @@ impl Grounds {
         Ok(wrongs)
     }
 
-    /// What a node said since it was last started.
+    /// What a node has logged since its last start.
     pub fn said(&self, id: u64) -> Result<String> {
         let log = self.cluster.node(id)?.log()?;
         let heard = self.heard.iter().zip(1..).find(|&(_, n)| n == id).map_or(0, |(&heard, _)| heard);
@@ -202,7 +201,7 @@ impl Grounds {
         Ok(())
     }
 
-    /// Copies what the nodes said and stored to where it outlives the run.
+    /// Copies the logs and data of the nodes to a folder that outlives the run.
     pub fn save_evidence(&self, to: &std::path::Path) -> Result<()> {
         std::fs::create_dir_all(to).about(to.display())?;
         let from = ["logs", "mounts"].map(|inner| self.cluster.folder.join(inner));
@@ -211,7 +210,7 @@ impl Grounds {
     }
 }
 
-/// What a node says when it refuses its disk, in its own words.
+/// Parts of the messages with which a node reports a disk fault.
 const NAMED: [&str; 10] = [
     "is damaged",
     "went back in time",
@@ -225,7 +224,7 @@ const NAMED: [&str; 10] = [
     "Input/output error",
 ];
 
-/// The last line by which a log names a cause.
+/// The last line of a log that reports a disk fault.
 pub fn named(said: &str) -> Option<&str> {
     said.lines().rev().find(|line| NAMED.iter().any(|name| line.contains(name)))
 }
@@ -233,6 +232,6 @@ pub fn named(said: &str) -> Option<&str> {
 fn told_end(id: u64, said: &str) -> Wrong {
     match named(said) {
         Some(line) => Wrong::Refused(format!("node {id} ended: {line}")),
-        None => Wrong::Stuck(format!("node {id} ended: {}", said.lines().last().unwrap_or("without a word"))),
+        None => Wrong::Stuck(format!("node {id} ended: {}", said.lines().last().unwrap_or("nothing was logged"))),
     }
 }

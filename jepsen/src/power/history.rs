@@ -1,23 +1,25 @@
-//! What one writer was told: the keys and versions that were acknowledged, and some ciphertexts to open again.
+//! The history of one writer: the keys and versions that were acknowledged, and a sample of ciphertexts to decrypt
+//! later.
 
 use bytes::Bytes;
 use claviger_client::v1::Key;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Ciphertexts that a history keeps: more than a writer comes to in some twenty cuts. Beyond, an old one makes room.
+/// Most ciphertexts in a history: more than a writer produces in about twenty cuts. Beyond that, a random old one is
+/// evicted.
 const KEPT_MAX: usize = 5_000;
-/// The newest ones never make room: what is young may have been on its way to a disk.
+/// This many of the newest are never evicted, because recent writes are the most likely to be lost.
 const YOUNG: usize = 4_000;
 
 /// One key, as its only writer knows it.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
-    /// Its id: a key made anew under the same name has another.
+    /// The key's id. A key that is created again under the same name has another one.
     pub id: Bytes,
-    /// The newest version that was acknowledged, by an answer or by being used.
+    /// The newest version that a change or an encryption has acknowledged.
     pub newest: u32,
-    /// Versions that were asked for: there cannot be more.
+    /// The number of versions that were requested. The key cannot have more.
     pub asked: u32,
 }
 
@@ -26,35 +28,35 @@ pub struct Known {
 pub struct Kept {
     /// The key.
     pub key: String,
-    /// What must come out.
+    /// The expected plaintext.
     pub plaintext: Vec<u8>,
-    /// What was answered.
+    /// The ciphertext that the cluster returned.
     pub ciphertext: Bytes,
 }
 
-/// The history.
+/// The acknowledged results of one writer.
 #[derive(Debug, Default)]
 pub struct History {
     /// Keys whose creation was acknowledged.
     pub keys: BTreeMap<String, Known>,
     /// Ciphertexts, oldest first.
     pub kept: Vec<Kept>,
-    /// Calls that were answered with yes.
+    /// Calls that succeeded.
     pub acknowledged: u64,
     /// Calls whose outcome is not known, or that were refused.
     pub failed: u64,
 }
 
-/// Something that must not be.
+/// A result that a correct cluster on honest disks never produces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrong {
     /// It was acknowledged, and is not there.
     Lost(String),
-    /// What is there cannot be: a hole, a version that nobody asked for, another answer than before.
+    /// The data is impossible: a gap in the versions, a version that was never requested, or a changed result.
     Twisted(String),
-    /// A node ended, and said why.
+    /// A node reported a disk fault in its log.
     Refused(String),
-    /// A node ended or hung, and did not say why by name.
+    /// A node exited or hung without reporting a disk fault.
     Stuck(String),
 }
 
@@ -63,21 +65,21 @@ impl fmt::Display for Wrong {
         match self {
             Wrong::Lost(what) => write!(f, "acknowledged and lost: {what}"),
             Wrong::Twisted(what) => write!(f, "wrong: {what}"),
-            Wrong::Refused(what) => write!(f, "refused by name: {what}"),
+            Wrong::Refused(what) => write!(f, "disk fault reported: {what}"),
             Wrong::Stuck(what) => write!(f, "stuck: {what}"),
         }
     }
 }
 
 impl History {
-    /// A version of a key was asked for.
+    /// Records that a new version of a key was requested.
     pub fn asked(&mut self, key: &str) {
         if let Some(known) = self.keys.get_mut(key) {
             known.asked += 1;
         }
     }
 
-    /// A key's creation or rotation was answered.
+    /// Records an acknowledged creation or rotation.
     pub fn acknowledge(&mut self, key: &Key) {
         self.acknowledged += 1;
         let known = self.keys.entry(key.name.clone()).or_insert_with(|| Known { asked: 1, ..Known::default() });
@@ -85,7 +87,8 @@ impl History {
         known.newest = known.newest.max(key.primary_version);
     }
 
-    /// An encryption was answered: its version exists, whatever became of the call that made it.
+    /// Records an acknowledged encryption. It proves that its version exists, even if the rotation's outcome is
+    /// unknown. `random` chooses the sample to evict.
     pub fn keep(&mut self, kept: Kept, version: u32, lot: usize) {
         self.acknowledged += 1;
         if let Some(known) = self.keys.get_mut(&kept.key) {
@@ -102,7 +105,7 @@ impl History {
         self.keys.values().map(|known| u64::from(known.newest)).sum()
     }
 
-    /// Holds what one node shows against what was acknowledged.
+    /// Compares the keys of one node with those that were acknowledged.
     pub fn compare(&self, node: u64, present: &BTreeMap<String, Key>) -> Vec<Wrong> {
         let look = |(name, known): (&String, &Known)| match present.get(name) {
             None => Some(Wrong::Lost(format!("{name}, with {} versions, at node {node}", known.newest))),
@@ -131,7 +134,7 @@ impl Known {
 }
 
 impl Wrong {
-    /// With the node that showed it.
+    /// Adds the node to the message.
     fn at(self, node: u64) -> Wrong {
         let placed = |what: String| format!("{what}, at node {node}");
         match self {
@@ -142,7 +145,7 @@ impl Wrong {
         }
     }
 
-    /// Whether a lying disk is found out by it: a mere hang proves nothing.
+    /// True if this anomaly exposes a lying disk. A hang proves nothing.
     pub fn proves(&self) -> bool {
         match self {
             Wrong::Lost(_) | Wrong::Refused(_) => true,
@@ -162,7 +165,7 @@ mod tests {
         Key { name: "k".into(), id: Bytes::from_static(b"id"), versions, primary_version, ..Default::default() }
     }
 
-    /// A history that was told of two versions, and asked for a third.
+    /// A history with two acknowledged versions, and a third that was only requested.
     fn told() -> History {
         let mut history = History::default();
         history.acknowledge(&key(&[1]));

@@ -1,4 +1,4 @@
-//! Disks that lie, to see that the cuts find them out: they say that something is durable before it is.
+//! Disks that acknowledge a write before it is durable. They prove that the power cuts can detect a loss.
 
 use super::grounds::Grounds;
 use super::history::Wrong;
@@ -10,16 +10,16 @@ use claviger_harness::disk::compile;
 use claviger_harness::error::Result;
 use claviger_harness::tale::say;
 
-/// Cuts of a majority within which a liar must be found out.
+/// A lying disk must be detected within this many cuts of a majority.
 pub const CUTS_MAX: u64 = 20;
 const LYING_SYNC: &str = include_str!("lying_sync.c");
 
-/// Who lies.
+/// The layer that lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Liar {
-    /// The system: every sync answers yes and does nothing.
+    /// The operating system: every sync succeeds and does nothing.
     Sync,
-    /// The node's disk: it acknowledges a batch before it is synced.
+    /// The node's storage layer: it acknowledges a batch before it is synced.
     Early,
 }
 
@@ -27,7 +27,7 @@ impl Liar {
     /// Both.
     pub const ALL: [Liar; 2] = [Liar::Sync, Liar::Early];
 
-    /// In words.
+    /// A description for the report.
     pub fn name(self) -> &'static str {
         match self {
             Liar::Sync => "a system whose syncs do nothing",
@@ -35,7 +35,7 @@ impl Liar {
         }
     }
 
-    /// Puts it under every node of a cluster that does not run yet.
+    /// Installs it under every node of a cluster that has not started yet.
     fn settle(self, cluster: &mut Cluster) -> Result<()> {
         match self {
             Liar::Sync => {
@@ -54,12 +54,12 @@ impl Liar {
         Ok(())
     }
 
-    /// Cuts majorities until it is found out; answers after how many cuts, or nothing.
+    /// Cuts the power of majorities until a loss is detected. Returns the number of cuts, or None if none was detected.
     pub async fn hunt(self, lots: &mut Lots) -> Result<Option<u64>> {
         let mut grounds = Grounds::init(lots, |cluster| self.settle(cluster)).await?;
         for number in 1..=CUTS_MAX {
-            // What is old is on the disk even under a liar: else the first cut would take the founding with it, and a
-            // cluster without one cannot show what it has lost.
+            // Flush old writes, as the kernel would. Otherwise the first cut would erase the initialization, and an
+            // uninitialized cluster cannot show what it has lost.
             grounds.volumes.iter().try_for_each(Volume::settle)?;
             let cut = lots.some(2, 3);
             let round = round(&mut grounds, cut, lots).await?;
@@ -67,15 +67,15 @@ impl Liar {
             let wrongs = &round.verdict.wrongs;
             let lost = wrongs.iter().find(|wrong| matches!(wrong, Wrong::Lost(_)));
             if let Some(proof) = lost.or_else(|| wrongs.iter().find(|wrong| wrong.proves())) {
-                say(format_args!("found out at cut {number}: {}: {proof}", self.name()));
+                say(format_args!("detected at cut {number}: {}: {proof}", self.name()));
                 return Ok(Some(number));
             }
             if !wrongs.is_empty() {
-                // It hangs, which proves nothing, and goes on hanging: another cluster.
+                // The cluster hangs, which proves nothing. It will not recover, so start a new one.
                 grounds = Grounds::init(lots, |cluster| self.settle(cluster)).await?;
             }
         }
-        say(format_args!("NOT found out in {CUTS_MAX} cuts: {}", self.name()));
+        say(format_args!("NOT detected in {CUTS_MAX} cuts: {}", self.name()));
         Ok(None)
     }
 }

@@ -1,12 +1,12 @@
-//! Chance from one printed seed, so that an operator can have the same choices again. When things happen in real processes
-//! is nobody's choice: a seed repeats who is cut and when, not every answer.
+//! Random choices from one printed seed, so that a run can be repeated. The seed decides which nodes are cut and when.
+//! It does not control the timing of real processes, so answers may differ.
 
-/// SplitMix64 (Steele, Lea, Flood 2014): small, and good enough to draw lots.
+/// SplitMix64 (Steele, Lea, Flood 2014): small, and good enough for these choices.
 #[derive(Clone, Debug)]
 pub struct Lots(u64);
 
 impl Lots {
-    /// Lots of a seed.
+    /// A generator with this seed.
     pub fn new(seed: u64) -> Lots {
         Lots(seed)
     }
@@ -16,12 +16,12 @@ impl Lots {
         self.next() % end
     }
 
-    /// An index into something that is not empty.
+    /// A random index into a slice of this length, which is not 0.
     pub fn index(&mut self, length: usize) -> usize {
         usize::try_from(self.below(length as u64)).unwrap_or(0)
     }
 
-    /// Lots for somebody else.
+    /// A new generator, seeded from this one.
     pub fn fork(&mut self) -> Lots {
         Lots(self.next())
     }

@@ -1,8 +1,9 @@
-//! Power cuts: three real nodes on file systems whose power is cut under full load, and everything that was acknowledged
-//! held against what is there afterwards. Beside it two liars that the cuts must find out, and disks that fail or are
-//! damaged. Needs root, for mounting.
+//! Power cut tests. Three real nodes run under full load while the power of their file systems is cut. Afterwards
+//! everything that was acknowledged must still be there. Two lying disks prove that the cuts can detect a loss. Further
+//! tests use disks that fail or are corrupted. Needs root, for mounting.
 //!
-//! Must not contain: knowledge of what the nodes store. They are asked through their ports; only damage is done by hand.
+//! Must not contain: knowledge of what the nodes store. The checks use their API; only fault injection touches their
+//! files.
 
 pub mod check;
 pub mod damage;
@@ -25,24 +26,24 @@ use rounds::{draw, round};
 /// A part of the test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Cuts under honest nodes.
+    /// Cuts under nodes with honest disks.
     Cuts,
-    /// Cuts under nodes whose disks lie.
+    /// Cuts under nodes whose disks acknowledge writes before they are durable.
     Liars,
     /// Disks that fail or are damaged.
     Damage,
 }
 
-/// What came of it.
+/// The totals of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Power cuts under honest nodes.
     pub cuts: u64,
-    /// Promises that were broken, and liars that were not found out.
+    /// Anomalies found, plus lying disks that were not detected.
     pub violations: u64,
 }
 
-/// Plays these parts. Each draws its lots from the seed for itself, so that one part alone repeats the same.
+/// Runs these parts. Each starts its own generator from the seed, so a part makes the same choices when it runs alone.
 pub async fn run(seed: u64, cuts: u64, parts: &[Part]) -> Result<Tally> {
     let mut tally = Tally::default();
     for part in parts {
@@ -69,7 +70,7 @@ async fn honest(seed: u64, cuts: u64, lots: &mut Lots, tally: &mut Tally) -> Res
             tally.violations += round.verdict.wrongs.len() as u64;
             let evidence = std::env::temp_dir().join(format!("claviger-powercut-evidence-{seed}-{number}"));
             grounds.save_evidence(&evidence)?;
-            say(format_args!("         what the nodes said and stored: {}", evidence.display()));
+            say(format_args!("         logs and data of the nodes: {}", evidence.display()));
             grounds = Grounds::init(lots, |_| Ok(())).await?;
         }
     }
@@ -79,7 +80,7 @@ async fn honest(seed: u64, cuts: u64, lots: &mut Lots, tally: &mut Tally) -> Res
 
 async fn liars(lots: &mut Lots, tally: &mut Tally) -> Result<()> {
     for liar in Liar::ALL {
-        say(format_args!("now {}, a majority cut each time; NOT GOOD is what must come", liar.name()));
+        say(format_args!("now {}, a majority cut each time; NOT GOOD is expected", liar.name()));
         if liar.hunt(lots).await?.is_none() {
             tally.violations += 1;
         }

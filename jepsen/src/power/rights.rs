@@ -1,4 +1,4 @@
-//! What cutting the power needs of this machine, asked for before anything is begun.
+//! Checks, before a run starts, that this machine has what power cuts need.
 
 use super::volume::{Volume, cut};
 use claviger_harness::error::Result;
@@ -10,7 +10,7 @@ const PROGRAMS: [(&str, &str); 4] =
     [("mkfs.ext4", "e2fsprogs"), ("mount", "mount"), ("umount", "mount"), ("cc", "gcc")];
 const TRIAL_MB: u64 = 16;
 
-/// What is missing, in words for whoever can bring it; empty when all is there.
+/// A message for each missing prerequisite.
 pub fn missing() -> Vec<String> {
     let mut missing: Vec<String> = Vec::new();
     if !rustix::process::geteuid().is_root() {
@@ -30,14 +30,14 @@ pub fn is_installed(program: &str) -> bool {
     std::env::split_paths(&search_path()).any(|folder| folder.join(program).is_file())
 }
 
-/// Where programs are looked for: a path that was not made for root often lacks the folders of mkfs.
+/// `PATH` plus the sbin folders. An ordinary user's `PATH` often lacks them, and mkfs is there.
 pub fn search_path() -> OsString {
     let mut path = std::env::var_os("PATH").unwrap_or_default();
     path.push(":/usr/sbin:/sbin");
     path
 }
 
-/// A small one is made, mounted, cut, mounted again.
+/// Creates a small volume, cuts its power, and mounts it again.
 fn trial() -> Result<()> {
     let folder = Folder::new("trial")?;
     let volume = Volume::create(&folder, "trial", TRIAL_MB)?;

@@ -1,4 +1,4 @@
-//! Rounds of power cuts under writers: who is cut is drawn by lot, everything is looked at afterwards.
+//! Rounds of power cuts under load. Each round cuts randomly chosen nodes, and then runs all checks.
 
 use super::check::Verdict;
 use super::grounds::Grounds;
@@ -8,32 +8,32 @@ use claviger_harness::error::{HarnessError, Result};
 use claviger_harness::tale::say;
 use std::time::{Duration, Instant};
 
-/// How long the writers write before a cut, in milliseconds: at least, and by lot as much again and more.
+/// How long the writers run before a cut, in milliseconds: the minimum, and the most that is added at random.
 const BEFORE_MS: u64 = 700;
 const BEFORE_MS_MORE: u64 = 2_500;
-/// How long they go on after it, on what is left of the cluster.
+/// How long the writers go on after the cut, against the remaining nodes.
 const AFTER: Duration = Duration::from_millis(800);
 /// Calls that must have been acknowledged before a cut: a cut of an idle cluster proves nothing.
 const ACKNOWLEDGED_MIN: u64 = 20;
-/// Lines about what is wrong, at most.
+/// Most anomalies that are printed.
 const WRONGS_TOLD: usize = 5;
 const WRITES_WITHIN: Duration = Duration::from_secs(60);
 
 /// What a round did and found.
 pub struct Round {
-    /// Who was cut.
+    /// The nodes whose power was cut.
     pub cut: Vec<u64>,
-    /// How long was written before, in milliseconds.
+    /// How long the writers ran before the cut, in milliseconds.
     pub written_ms: u64,
     /// Calls that were acknowledged in this round.
     pub acknowledged: u64,
     /// Calls of this round that failed, or whose outcome is not known.
     pub failed: u64,
-    /// What was found.
+    /// The result of the checks.
     pub verdict: Verdict,
 }
 
-/// One round: write, cut, write on where that is possible, come back, look.
+/// Runs one round: writes, cuts the power, goes on writing where possible, restarts the nodes, and checks them.
 pub async fn round(grounds: &mut Grounds, cut: Vec<u64>, lots: &mut Lots) -> Result<Round> {
     let written_ms = BEFORE_MS + lots.below(BEFORE_MS_MORE);
     let before = grounds.told();
@@ -55,21 +55,21 @@ pub async fn round(grounds: &mut Grounds, cut: Vec<u64>, lots: &mut Lots) -> Res
     Ok(Round { cut, written_ms, acknowledged: after.0 - before.0, failed: after.1 - before.1, verdict })
 }
 
-/// Draws who is cut: of three nodes, one is a minority, two are a majority.
+/// Chooses one, two or all three nodes at random.
 pub fn draw(lots: &mut Lots) -> Vec<u64> {
     let count = 1 + lots.index(3);
     lots.some(count, 3)
 }
 
 impl Round {
-    /// One line for whoever watches, and one for each violation.
+    /// Prints one line for the round, and one for each anomaly.
     pub fn tell(&self, number: u64) {
         let Round { written_ms, acknowledged, failed, verdict, .. } = self;
         let Verdict { versions, ciphertexts, pages, wrongs } = verdict;
         let outcome = if wrongs.is_empty() { "good" } else { "NOT GOOD" };
         say(format_args!(
             "cut {number:>3}: {} after {written_ms} ms of writing; acknowledged {acknowledged}, failed {failed}; \
-             verified {versions} versions at 3 nodes, {ciphertexts} ciphertexts, {pages} pages; {outcome}",
+             verified {versions} versions at 3 nodes, {ciphertexts} ciphertexts, {pages} audit records; {outcome}",
             self.victims(),
         ));
         tell_wrongs(wrongs);
@@ -82,7 +82,7 @@ impl Round {
     }
 }
 
-/// The first of them: one loss mostly brings many.
+/// Prints only the first anomalies: one loss usually causes many.
 pub fn tell_wrongs(wrongs: &[Wrong]) {
     for wrong in wrongs.iter().take(WRONGS_TOLD) {
         say(format_args!("         {wrong}"));

@@ -1,5 +1,5 @@
-//! A disk that can lose its power: ext4 in a file behind a loop device. The cut is ext4's own SHUTDOWN ioctl without a flush
-//! of its journal: from then on nothing reaches the file, and what was not synced before is gone at the next mount.
+//! A disk that can lose power: ext4 in a file behind a loop device. A cut is ext4's SHUTDOWN ioctl without a journal
+//! flush. After it nothing reaches the file, and unsynced data is gone at the next mount.
 
 use super::rights::search_path;
 use claviger_harness::error::{About, HarnessError, Result};
@@ -21,17 +21,17 @@ pub const VOLUME_MB: u64 = 512;
 const SHUTDOWN: u32 = 0x8004_587d;
 /// `EXT4_GOING_FLAGS_NOLOGFLUSH`: stop, and flush nothing.
 const NO_LOG_FLUSH: u32 = 2;
-/// How long an end of all users of a volume may take after they were killed.
+/// How long killed processes may take to release a volume.
 const FREE_WITHIN: Duration = Duration::from_secs(10);
 
-/// One volume, mounted or not. Dropped, it is unmounted, and its loop device goes with the mount.
+/// One volume, mounted or not. Dropping it unmounts it, which also frees its loop device.
 pub struct Volume {
     image: PathBuf,
     point: PathBuf,
 }
 
 impl Volume {
-    /// Makes one in a folder, which unmounts it should we be killed, and mounts it.
+    /// Creates and mounts a volume in a folder. The folder unmounts it if this process is killed.
     pub fn create(folder: &Folder, name: &str, megabytes: u64) -> Result<Volume> {
         Volume::create_at(folder.join(format!("{name}.ext4")), folder.join(format!("mounts/{name}")), megabytes)
     }
@@ -56,7 +56,7 @@ impl Volume {
         must(Command::new("mount").args(["-t", "ext4", "-o", "loop", path(&self.image), path(&self.point)]))
     }
 
-    /// Unmounts it, as soon as nobody uses it.
+    /// Unmounts it. Retries while it is still in use.
     pub fn unmount(&self) -> Result<()> {
         let started = Instant::now();
         loop {
@@ -68,13 +68,13 @@ impl Volume {
         }
     }
 
-    /// Puts everything that was written so far onto the disk, as a system does by itself after some seconds.
+    /// Flushes all writes so far to the disk, as the kernel does by itself after some seconds.
     pub fn settle(&self) -> Result<()> {
         let root = File::open(&self.point).about(self.point.display())?;
         rustix::fs::syncfs(root).about("syncfs")
     }
 
-    /// Fills what is left of it.
+    /// Fills all free space with a ballast file.
     pub fn fill(&self) -> Result<()> {
         let mut ballast = File::create(self.ballast()).about("ballast")?;
         // Allocating is much faster than writing. It fails too, when it has taken nearly all blocks.
@@ -86,7 +86,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Frees it again.
+    /// Removes the ballast file.
     pub fn free(&self) -> Result<()> {
         fs::remove_file(self.ballast()).about("ballast")
     }
@@ -98,12 +98,12 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // The folder's guardian may have done it before us, or may yet: nobody is left to be told.
+        // The folder's cleanup may have unmounted it already, or may still do so. So an error is ignored.
         must(Command::new("umount").arg(&self.point)).ok();
     }
 }
 
-/// Cuts the power of all of them at one moment, or as near to it as threads can be.
+/// Cuts the power of these volumes as simultaneously as threads allow.
 pub fn cut(volumes: &[&Volume]) -> Result<()> {
     let roots = volumes.iter().map(|v| File::open(&v.point).about(v.point.display())).collect::<Result<Vec<_>>>()?;
     let start = Barrier::new(roots.len());

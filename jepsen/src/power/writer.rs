@@ -1,5 +1,5 @@
-//! Writers at full rate: each has keys of its own, which it creates, rotates and encrypts with, and a history of what it
-//! was told.
+//! Writers that run at full rate. Each creates, rotates and encrypts with its own keys, and records the results in its
+//! history.
 
 use super::history::{History, Kept};
 use super::lots::Lots;
@@ -18,12 +18,12 @@ use tokio::task::JoinHandle;
 pub const WRITERS: u64 = 8;
 /// How long one call may take: without a majority the writers must not hang for long.
 const CALL_MS_MAX: u64 = 2_000;
-/// Keys that a writer goes on rotating: the last ones that it made.
+/// A writer uses only this many keys: the last ones that it created.
 const KEYS_IN_USE: usize = 8;
 
-/// One writer at rest, with its memory.
+/// The state of one writer.
 pub struct Writer {
-    /// What it was told.
+    /// Its acknowledged results.
     pub history: History,
     number: u64,
     made: u64,
@@ -32,12 +32,12 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// One that knows nothing yet.
+    /// A writer with an empty history.
     pub fn new(number: u64, lots: Lots) -> Writer {
         Writer { history: History::default(), number, made: 0, lots, in_use: Vec::new() }
     }
 
-    /// One call; whether it was answered with yes.
+    /// Makes one random call. True if it succeeded.
     async fn step(&mut self, hands: &Hands) -> bool {
         let lot = self.lots.below(10);
         let done = match self.in_use.is_empty() {
@@ -87,14 +87,14 @@ impl Writer {
     }
 }
 
-/// What a writer asks with.
+/// The clients of one writer.
 #[derive(Clone)]
 struct Hands {
     admin: Client,
     service: Client,
 }
 
-/// Writers at work.
+/// The running writers.
 pub struct Crew {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -102,7 +102,7 @@ pub struct Crew {
 }
 
 impl Crew {
-    /// Sets them to work.
+    /// Starts a task for each writer.
     pub fn start(cluster: &Cluster, writers: Vec<Writer>) -> Result<Crew> {
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let mut tasks = Vec::new();
@@ -116,12 +116,12 @@ impl Crew {
         Ok(Crew { stop, done, tasks })
     }
 
-    /// Calls that were answered with yes so far.
+    /// Calls that have succeeded so far.
     pub fn acknowledged(&self) -> u64 {
         self.done.load(Ordering::Acquire)
     }
 
-    /// Lets the calls under way end, and answers the writers with what they know.
+    /// Waits for the calls in flight, and returns the writers with their histories.
     pub async fn stop(self) -> Result<Vec<Writer>> {
         self.stop.store(true, Ordering::Release);
         let mut writers = Vec::new();

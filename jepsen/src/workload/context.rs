@@ -1,4 +1,4 @@
-//! What the workloads of one process share: the run, the history's files, the pace, and the ways to call the cluster.
+//! What the workloads of one process share: the run, the history's files, tickers, and the ways to call the cluster.
 
 use crate::history::{CALLS_FILE, Call, ClientKind, KeyState, OBSERVATIONS_FILE, Observation, Operation, Outcome};
 use crate::run_folder::{Host, Identity, Node, NodeRole, Run, now};
@@ -47,7 +47,8 @@ impl Context {
         Pace { interval, stopping: self.stopping.clone() }
     }
 
-    /// `period_ms` with three nodes, and longer with more. Each node applies each change, so this keeps the load even.
+    /// A ticker whose period is `period_ms` with three nodes, and longer with more. Each node applies each change, so
+    /// this keeps the load even.
     pub fn scaled_pace(&self, period_ms: u64) -> Pace {
         let members = self.run.nodes.iter().filter(|node| node.initial_role != NodeRole::Spare).count() as u64;
         self.pace(period_ms * members.max(3) / 3)
@@ -107,7 +108,7 @@ impl Context {
     }
 }
 
-/// One `write`, so that the lines of several processes do not mix.
+/// Appends `value` as one JSON line with a single `write`, so that the lines of several processes do not mix.
 pub fn append_line(mut file: &File, value: &impl Serialize) -> Result<()> {
     Ok(file.write_all((serde_json::to_string(value)? + "\n").as_bytes())?)
 }

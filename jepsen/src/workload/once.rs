@@ -49,7 +49,7 @@ fn key_of(request: u32) -> String {
     format!("once-{}", request / REQUESTS_PER_KEY + 1)
 }
 
-/// Mostly a node that answers, because spare nodes would take a large part of the calls.
+/// Prefers a node that answered its last call, because spare nodes would otherwise get a large part of the calls.
 fn choose_node<'a>(nodes: &'a [PinnedClient], random: &mut ChaCha8Rng) -> Result<&'a PinnedClient> {
     let answering: Vec<_> = nodes.iter().filter(|node| node.answered_last_call()).collect();
     let preferred = answering.choose(random).copied().filter(|_| random.random_bool(0.7));

@@ -42,7 +42,8 @@ pub async fn create_keys_and_roles(context: &Context) -> Result<()> {
     std::fs::write(run.folder.join(OBJECT_ID_FILE), short_name(&object.name)).about(OBJECT_ID_FILE)
 }
 
-/// A new cluster refuses rights to objects until it has raised its feature level, and announces that to no caller.
+/// Repeats a call while it is refused. A new cluster refuses rights to objects until it has raised its feature level,
+/// and callers are not told when that happens.
 async fn retry<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Error> {
     for _ in 1..ATTEMPTS_MAX {
         match call().await {

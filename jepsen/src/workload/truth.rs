@@ -13,7 +13,7 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 const PROBE_PERIOD_MS: u64 = 500;
 const HEALTH_PERIOD_MS: u64 = 1_000;
 const STATUS_PERIOD_MS: u64 = 2_000;
-/// `operator status` says with this that an asked node is sealed, and nothing about the cluster.
+/// The exit status with which `operator status` reports that a node is sealed. It says nothing about the cluster.
 const EXIT_SEALED: i32 = 2;
 
 pub async fn run(context: &Context, nodes: &[PinnedClient]) -> Result<()> {

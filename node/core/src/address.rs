@@ -24,7 +24,7 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// Signs the address of the member `line` with that member's key.
+    /// Signs the address of `member` with that member's key.
     pub fn make(line: &Member, incarnation: u64, address: &str, key: &SigningKey) -> Announcement {
         let signature = crypto::sign(key, &signed_bytes(line, incarnation, address));
         Announcement { node: line.node, incarnation, address: address.to_owned(), signature }

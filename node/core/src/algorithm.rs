@@ -99,7 +99,7 @@ pub enum RsaScheme {
 }
 
 words! {
-    /// What a key can be asked to do. The word completes "this key cannot".
+    /// What a key can be asked to do. The text completes the message "this key cannot".
     Purpose {
         Encrypt = 1 "encrypt or decrypt",
         Envelope = 2 "make data keys, or encrypt more than 64 KiB",

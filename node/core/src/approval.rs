@@ -52,8 +52,8 @@ pub struct ApprovalPolicy {
 }
 
 impl ApprovalPolicy {
-    /// Returns None if `approvals` is 0, if a call is not in [`CAN_WAIT`], or if only one of `SetRole` and `DeleteRole` needs
-    /// approval: an administrator could then soon be the only one.
+    /// Returns None if `approvals` is 0, if a call is not in [`APPROVABLE_OPERATIONS`], or if only one of `SetRole` and
+    /// `DeleteRole` needs approval: one administrator could then become the only one.
     pub fn new(approvals: u8, mut operations: Vec<Operation>) -> Option<ApprovalPolicy> {
         operations.sort_unstable();
         operations.dedup();
@@ -69,15 +69,16 @@ impl ApprovalPolicy {
         ApprovalPolicy::new(threshold.min(others), WAIT_AT_FIRST.into())
     }
 
-    /// Refuses a policy that requires more approvals than shares open the cluster, or more than there are custodians besides the
-    /// requester, whose own approval does not count.
+    /// Refuses a policy that requires more approvals than the share threshold, or more than there are custodians
+    /// besides the requester, whose own approval does not count.
     pub fn suits(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
         let good = self.approvals <= threshold && usize::from(self.approvals) < custodians;
         let wanted = "no more approvals than shares open the cluster, and one custodian more than approvals";
         if good { Ok(()) } else { Err(InvalidRequest::BadRequest(wanted)) }
     }
 
-    /// As [`suits`](Self::suits), for a cluster whose members have not yet reported what they read.
+    /// Like [`check_satisfiable`](Self::check_satisfiable), for a cluster whose members have not reported their feature
+    /// levels yet.
     pub fn suits_new_cluster(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
         if self.operations.iter().any(|operation| operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE) {
             let wanted = "no call on key versions, imports or tenants in the first policy: add them with `claviger approval policy`";
@@ -96,8 +97,9 @@ impl ApprovalPolicy {
         &self.operations
     }
 
-    /// True if the call needs approval: it is listed, or it would get around one that is. An administrator who imports a key knows it, and
-    /// needs no role to use it. A security key is a part of an administrator's rights.
+    /// True if the call needs approval: it is listed, or it could bypass a call that is listed. An administrator who
+    /// imports a key knows its material, and needs no role to use it. A security key is part of an administrator's
+    /// rights.
     pub fn covers(&self, operation: Operation) -> bool {
         let implied_by = match operation {
             Operation::EnableKeyVersion => Operation::EnableKey,
@@ -156,8 +158,8 @@ impl PendingApproval {
         w.into_bytes()
     }
 
-    /// The first half of SHA-256 over the signed bytes. A different call has a different number, so people can compare calls by
-    /// reading their numbers out.
+    /// The first half of SHA-256 over the signed bytes. Different calls have different ids, so people can compare calls
+    /// by reading their ids aloud.
     pub fn number(&self) -> RequestId {
         let digest = sha256(&[&self.signed_bytes()]).0;
         RequestId(*digest.first_chunk().expect("half of a digest"))
@@ -199,7 +201,7 @@ pub struct Approval {
 }
 
 impl Approval {
-    /// True if `who` signed this approval and is not the requester.
+    /// True if `custodian` signed this approval and is not the requester.
     pub fn counts(&self, petition: &PendingApproval, who: &CustodianKeys) -> bool {
         let theirs = self.custodian == who.identity && who.identity != petition.requester;
         theirs && verify(&who.signing, &petition.signed_bytes(), &self.signature)
@@ -291,7 +293,7 @@ mod tests {
         assert_eq!(
             ApprovalPolicy::new(1, vec![SetRole]),
             None,
-            "who takes roles away alone is soon the only one that has any"
+            "an administrator who can delete roles alone can become the only one"
         );
         assert!(ApprovalPolicy::new(1, vec![SetRole, DeleteRole]).is_some());
         assert_eq!(ApprovalPolicy::new(1, vec![SealAll]), None);

@@ -191,7 +191,7 @@ pub enum OutcomeWord {
     Unauthenticated,
     /// The caller may retry.
     Unavailable(UnavailableKind),
-    /// An operator must look.
+    /// An internal error, which an operator must investigate.
     Broken,
     /// The node was unsealed.
     Opened(OpenedBy),

@@ -23,7 +23,7 @@ const FORMAT: u16 = 1;
 /// format u16, term u32, replaces u64.
 const CLEAR_BYTES: usize = 14;
 
-/// Why a sealed record does not open. An operator must look.
+/// Why a sealed record cannot be decrypted. An operator must investigate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordBroken {
     Malformed(Malformed),
@@ -138,8 +138,8 @@ fn unpad(padded: &[u8]) -> Result<SecretBytes, Malformed> {
     if exact { Ok(SecretBytes::take(plaintext.to_vec())) } else { Err(Malformed::Unknown) }
 }
 
-/// For the `RecordInClear` mutation: true if the plaintext fits behind the sealed value. That of a `WrappingKeys` record does
-/// not.
+/// For the `RecordInClear` mutation: true if the plaintext fits after the sealed value. The plaintext of a
+/// `WrappingKeys` record does not fit.
 fn has_room(key: &RecordKey) -> bool {
     key.table != Table::WrappingKeys
 }

@@ -145,7 +145,7 @@ impl<'a> Ciphertext<'a> {
 /// Debug, no Clone.
 pub struct MessageKey(Sealing);
 
-/// Derived for one material, suite and salt.
+/// The AEAD key and its commitment, derived for one material, suite and salt.
 struct Sealing {
     key: AeadKey,
     commitment: [u8; 32],
@@ -172,7 +172,7 @@ impl Sealing {
         if equal(&header.commitment, &sealing.commitment) { Ok(sealing) } else { Err(Undecryptable) }
     }
 
-    /// `bound_to`: SHA-256 of the context, if the key depends on it.
+    /// `context_digest`: SHA-256 of the context, if the key depends on it.
     fn derive(material: &Material, salt: &[u8; 32], suite: Suite, bound_to: Option<&Digest>) -> Self {
         let context = material.context();
         let prefix = prefix(suite.magic(format_of(material)), context.key, context.version, context.material, salt);
@@ -279,7 +279,8 @@ fn aad_parts<'a>(head: &'a [u8], tenant: &'a Option<TenantTag>, context: &'a Con
     [label::AAD.as_str().as_bytes(), &[0], head, tenant.as_ref().map_or(&[], |tenant| &tenant.0), context.encoded()]
 }
 
-/// Passes the associated data of a message to `used` in one piece. Most contexts are short, so that this allocates nothing.
+/// Passes the associated data of a message to `consume` as one slice. Allocates nothing if the context is short, as
+/// most are.
 fn with_aad<T>(head: &[u8], tenant: &Option<TenantTag>, context: &Context, used: impl FnOnce(&[u8]) -> T) -> T {
     let parts = aad_parts(head, tenant, context);
     if tenant.is_none() {

@@ -40,7 +40,7 @@ pub struct ClusterConfig {
     pub custodians: Digest,
     /// SHA-256 of the sealed keyring record.
     pub keyring: Digest,
-    /// The custodians' recovery grant, which allows a new generation. None in a config that begins none.
+    /// The custodians' mandate, which allows a new generation. None unless this config begins a generation.
     pub mandate: Option<Box<SignedRecoveryGrant>>,
     /// The custodians' consent to other custodians or shares. None in a config that keeps both.
     pub resharing: Option<Box<SignedResharing>>,
@@ -110,8 +110,8 @@ pub struct SignedConfig {
     pub header: ClusterConfig,
     /// By the transaction key of the config before, or of the genesis.
     pub signature: Signature,
-    /// By the survivor's identity key, over the same bytes. Only a config that begins a generation has it. Without it, the
-    /// transaction key and the recovery grant, which is not secret, would be enough to begin a generation.
+    /// By the survivor's identity key, over the same bytes. Only a config that begins a generation has it. Without it,
+    /// the transaction key and the mandate, which is not secret, would be enough to begin a generation.
     pub survivor: Option<Signature>,
 }
 

@@ -19,13 +19,13 @@ pub struct ConfigChain {
     /// Every transaction key that a config named, by number.
     txn_keys: BTreeMap<u32, VerifyingKey>,
     roster: Option<MemberList>,
-    /// SHA-256 of the newest configs, the newest last, at most [`TRAIL_LINKS`].
+    /// SHA-256 of the newest configs, the newest last, at most [`RECENT_CONFIGS_MAX`].
     trail: VecDeque<Digest>,
-    /// Digest of the recovery grant that began each generation but the first.
+    /// Digest of the mandate that began each generation but the first.
     mandates: BTreeMap<u64, Digest>,
     /// Incremented when new shares replace those that opened the cluster; 0 before init.
     share_epoch: u32,
-    /// True if a recovery grant in the chain is only for a restore rehearsal.
+    /// True if a mandate in the chain is only for a restore rehearsal.
     rehearsal: bool,
 }
 
@@ -84,15 +84,15 @@ impl ConfigChain {
         chain.named(roster).ok_or("the roster is not the one that the header names")
     }
 
-    /// Appends these configs. The result counts only after [`ConfigChain::named`] has checked the member list that the last one
-    /// names.
+    /// Appends these configs. The result is valid only after [`ConfigChain::with_member_list`] has checked the member
+    /// list that the last one names.
     pub fn longer(&self, links: Vec<SignedConfig>) -> Option<ConfigChain> {
         links.into_iter().try_fold(self.clone(), |chain, link| chain.extend(link))
     }
 
-    /// Sets the member list that the newest config names. If that config begins a generation, the list may contain only the
-    /// members that its recovery grant names. For earlier configs this cannot be checked without their member lists, but no state
-    /// machine accepts a config that breaks the rule.
+    /// Sets the member list that the newest config names. If that config begins a generation, the list may contain only
+    /// the members that its mandate names. For earlier configs this cannot be checked without their member lists, but
+    /// no state machine accepts a config that breaks the rule.
     pub fn named(self, roster: MemberList) -> Option<ConfigChain> {
         let header = &self.head.as_ref()?.header;
         let named = header.roster == crypto::sha256(&[&roster.to_bytes()]);
@@ -105,8 +105,8 @@ impl ConfigChain {
         self.head.as_ref().map_or(0, |head| head.header.number + 1)
     }
 
-    /// Of two chains of one cluster, the one with the higher rank counts: the one with the later generation or, in the same
-    /// generation, the longer one. A rehearsal ranks below the cluster that it copies.
+    /// Of two chains of one cluster, the higher rank wins: the later generation or, in the same generation, the longer
+    /// chain. A rehearsal ranks below the cluster that it copies.
     pub fn rank(&self) -> (u64, u64) {
         (if self.rehearsal { 0 } else { self.generation() }, self.length())
     }
@@ -126,12 +126,12 @@ impl ConfigChain {
         self.trail.back().copied()
     }
 
-    /// True if this is the digest of one of the newest [`TRAIL_LINKS`] configs.
+    /// True if this is the digest of one of the newest [`RECENT_CONFIGS_MAX`] configs.
     pub fn has_lately(&self, link: &Digest) -> bool {
         self.trail.contains(link)
     }
 
-    /// The first generation that different recovery grants began in the two chains.
+    /// The first generation for which the two chains have different mandates.
     pub fn torn_from(&self, other: &ConfigChain) -> Option<u64> {
         let differs = |(generation, mandate): &(&u64, &Digest)| {
             other.mandates.get(generation).is_some_and(|theirs| theirs != *mandate)
@@ -163,7 +163,7 @@ impl ConfigChain {
         let mut chain = self.extend(link).filter(|_| placed)?;
         match roster.next() {
             Some(put) => chain.roster = Some(self.newer_roster(&put.key, &put.value, roster_digest)?),
-            // A recovery grant changes the member list, so the transaction must contain the new one.
+            // A mandate changes the member list, so the transaction must contain the new one.
             None if mandate.is_some() => return None,
             // A config can name another member list only if the transaction contains that list.
             None if self.head.as_ref()?.header.roster != roster_digest => return None,
@@ -213,7 +213,7 @@ impl ConfigChain {
         Some(chain)
     }
 
-    /// The generation that the next config must have: the current one, or the next one if the custodians granted it.
+    /// The generation that the next config must have: the current one, or the next one if it carries a valid mandate.
     fn generation_after(&self, next: &ClusterConfig) -> Option<u64> {
         let before = &self.head.as_ref()?.header;
         match &next.mandate {
@@ -299,8 +299,8 @@ fn value<'a>(txn: &'a Txn, key: &RecordKey) -> Option<&'a [u8]> {
 const BROKEN: &str = "the header chain is broken";
 /// Tables that only a new config may change.
 const CHAIN_TABLES: [Table; 3] = [Table::ClusterConfig, Table::Genesis, Table::MemberList];
-/// A recovery grant may name a config that is this far back. A survivor's log may hold configs that it had not applied when the
-/// grant was requested, but fewer than this, because each one takes a majority.
+/// A mandate may name a config that is this far back. A survivor's log may hold configs that it had not applied when
+/// the mandate was requested, but fewer than this, because each one takes a majority.
 pub const TRAIL_LINKS: usize = 64;
 /// The generation of a new cluster. Recover, restore and promotion increment it.
 const FIRST_GENERATION: u64 = 1;

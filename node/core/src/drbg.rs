@@ -9,9 +9,9 @@ use zeroize::{Zeroize, ZeroizeOnDrop, optimization_barrier};
 ///
 /// ```compile_fail
 /// use claviger_core::drbg::Fresh;
-/// let nonce = Fresh::<12>::drawn([7; 12]);
-/// let first = nonce.spend();
-/// let second = nonce.spend(); // used up
+/// let nonce = Fresh::<12>::from_entropy([7; 12]);
+/// let first = nonce.into_bytes();
+/// let second = nonce.into_bytes(); // used up
 /// ```
 #[derive(Zeroize, ZeroizeOnDrop)]
 #[must_use]

@@ -19,7 +19,7 @@ pub enum Error {
     InvalidRequest(InvalidRequest),
     /// The caller may retry, here or at another node.
     Unavailable(UnavailableReason),
-    /// An operator must look.
+    /// An operator must investigate.
     Internal(InternalError),
 }
 
@@ -85,7 +85,7 @@ impl fmt::Display for InternalError {
 
 impl std::error::Error for InternalError {}
 
-/// A fieldless enum. Each variant has a number that is stored and a word that is displayed.
+/// A fieldless enum. Each variant has a number that is stored and a label that is displayed.
 macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident = $code:literal $word:literal),+ $(,)? }) => {
         $(#[$doc])*
@@ -97,7 +97,7 @@ macro_rules! words {
             /// In the order of their numbers.
             pub const ALL: &'static [$name] = &[$($name::$variant),+];
 
-            /// The displayed word.
+            /// The displayed label.
             pub fn word(self) -> &'static str {
                 match self { $($name::$variant => $word),+ }
             }
@@ -125,7 +125,7 @@ pub(crate) use words;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InvalidRequest {
     AlreadyExists,
-    /// Told only to callers that may know it.
+    /// Returned only to callers that may know it.
     NotFound,
     Disabled,
     /// The version is below the lowest one that still decrypts.
@@ -469,7 +469,7 @@ words! {
 }
 
 impl UnavailableReason {
-    /// Why a node cannot be unsealed, from the word of its kind, which another node reports.
+    /// Parses why a node cannot be unsealed, from the label of its kind, as another node reports it.
     pub fn not_opened(word: &str) -> Option<UnavailableReason> {
         let all = [
             UnavailableReason::Sealed,

@@ -13,7 +13,7 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// The level of the first release. Nodes that report no level read this one, and states without a record have it.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
-    /// From this level on, a recovery grant can name members that stay besides the survivor.
+    /// From this level on, a mandate can name members that stay besides the survivor.
     pub const MANDATE_WITH_OTHERS: FeatureLevel = FeatureLevel(3);
     /// Further algorithms and rights, states of versions, policies of keys and tenants, last use.
     pub const KEY_LIFECYCLE: FeatureLevel = FeatureLevel(4);

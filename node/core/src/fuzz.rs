@@ -301,7 +301,8 @@ fn book(bytes: &[u8]) {
     assert!(pages.windows(2).all(|two| two[1] == two[0] + 1), "pages out of order");
 }
 
-/// A whole snapshot from a sender that links any parts. Accepted pairs must ascend, and must be counted.
+/// A whole snapshot from a sender that chains arbitrary parts with valid hashes. Accepted pairs must ascend, and must
+/// be counted.
 fn snapshot(bytes: &[u8]) {
     canonical::<SnapshotHeader>(bytes);
     canonical::<Part>(bytes);

@@ -259,12 +259,13 @@ impl Keyring {
         self.tagged(Table::Material, &ctx)
     }
 
-    /// In the table of material, under a tag that no material has: those are made without a tenant.
+    /// Stored in the material table. The tag cannot collide with that of any material, because material tags are
+    /// derived without a tenant.
     pub fn tenant_record(&self, tenant: &Segment) -> RecordKey {
         self.tagged(Table::Material, &tag_ctx(Table::Material, tenant).u8(1))
     }
 
-    /// As [`Keyring::tenant_record`].
+    /// Stored in the material table, like [`Keyring::tenant_record_key`].
     pub fn last_use_record(&self, name: &KeyName) -> RecordKey {
         self.tagged(Table::Material, &tag_ctx(Table::Material, &name.tenant).u8(2).lp(name.key.as_str().as_bytes()))
     }

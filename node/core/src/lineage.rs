@@ -4,7 +4,7 @@ use crate::config_chain::read_aloud;
 use crate::name::Lineage;
 use std::str::FromStr;
 
-/// A lineage as people type it: in hexadecimal, or in the five groups of `read_aloud`.
+/// A lineage as people type it: in hexadecimal, or in the five groups of `spoken_fingerprint`.
 #[derive(Clone, Debug)]
 pub struct Named(String);
 

@@ -65,7 +65,7 @@ impl Canonical for Member {
     }
 }
 
-/// The nodes of a cluster, as of one epoch. The list with the higher epoch counts.
+/// The nodes of a cluster, as of one epoch. The list with the higher epoch wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberList {
     /// From 1, incremented by every change.
@@ -73,7 +73,7 @@ pub struct MemberList {
     /// In the order of their numbers, each once. Former members stay in the list as retired, so that no number, key or disk is
     /// used again.
     pub members: Vec<Member>,
-    /// The intended voters before these; empty in the first epoch. Raft may still have to replace them.
+    /// The intended voters before the last change; empty in the first epoch. Raft may still have to replace them.
     pub before: BTreeSet<NodeId>,
 }
 
@@ -438,7 +438,9 @@ mod tests {
         let joined = after((4, Learner));
         assert!(swapped.leads_to(&joined) && joined.seats(&set(&[1, 2])) && joined.seats(&set(&[1, 3])));
         assert!(swapped.leads_to(&MemberList { before: swapped.voters(), ..joined.clone() }), "Raft may have followed");
-        for (change, why) in [((3, Learner), "somebody votes no more"), ((2, Retired), "who may vote yet is gone")] {
+        for (change, why) in
+            [((3, Learner), "a voter became a learner"), ((2, Retired), "a previous voter was retired")]
+        {
             let other = after(change);
             assert!(other.before == swapped.voters() && !other.seats(&set(&[1, 2])), "{why}");
             assert!(!swapped.leads_to(&MemberList { before: swapped.before.clone(), ..other }), "{why}");

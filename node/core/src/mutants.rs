@@ -12,7 +12,7 @@ macro_rules! mutation {
     };
 }
 
-/// True if this run is about the named [`Mutant`]: it is planted, or this run is the comparison without it.
+/// True if this run targets the named [`Mutant`]: it is planted, or this run is the control run without it.
 #[macro_export]
 macro_rules! meant {
     ($bug:ident) => {
@@ -59,9 +59,9 @@ mutants! {
     ReadWithoutBarrier "read-without-barrier";
     /// A transaction key that was replaced still signs.
     SupersededStillSigns "superseded-still-signs";
-    /// A recovery grant is valid with one custodian too few.
+    /// A mandate is valid with one custodian too few.
     MandateOfTooFew "mandate-of-too-few";
-    /// A node asks for a recovery grant although other nodes still run.
+    /// A node asks for a mandate although other nodes still run.
     OthersNotLookedFor "others-not-looked-for";
     /// Messages of a retired node are still accepted.
     RetiredStillHeard "retired-still-heard";
@@ -160,8 +160,8 @@ mod chosen {
 
     thread_local! { static CHOSEN: RefCell<Chosen> = RefCell::default(); }
 
-    /// Begins a run on this thread. `beside` is the bug that the run is the comparison for, if none is planted. `seed` decides
-    /// about rare branches.
+    /// Begins a run on this thread. If no bug is planted, `control_for` is the bug for which this is the control run.
+    /// `seed` chooses the rare branches.
     pub fn begin(mutant: Option<Mutant>, beside: Option<Mutant>, seed: u64) {
         CHOSEN.set(Chosen { mutant, meant: mutant.or(beside), dice: Some(seed), ..Chosen::default() });
     }
@@ -170,7 +170,7 @@ mod chosen {
         CHOSEN.with_borrow(|chosen| chosen.meant == Some(bug))
     }
 
-    /// Since [`begin`]: how often the planted bug was executed, and the rare branches.
+    /// Since [`begin_run`]: how often the planted bug was executed, and the rare branches.
     pub fn told() -> (u64, Rare) {
         CHOSEN.with_borrow(|chosen| (chosen.executed, chosen.rare.clone()))
     }

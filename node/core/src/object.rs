@@ -83,7 +83,7 @@ impl fmt::Display for ObjectPath {
     }
 }
 
-/// What an object is. It never changes, and the seal of the material is bound to it.
+/// The fixed properties of an object. They never change, and the encryption of the material is bound to them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectSpec {
     pub kind: ObjectKind,

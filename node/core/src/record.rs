@@ -208,15 +208,15 @@ impl Canonical for Collection {
 /// The number of the transaction that wrote a record; 0 if there is neither record nor tombstone.
 pub type Version = u64;
 
-/// All transactions of this generation have higher numbers than this. No earlier generation can have reached them, not even in
-/// transactions that were lost when this one began. So a client that has seen a lost number does not wait for it.
+/// All revisions of this generation are higher than this. No earlier generation can have reached them, not even in
+/// transactions that were lost when this one began. So a client that has seen a lost revision does not wait for it.
 pub fn numbers_begin_above(generation: u64) -> Version {
     generation.saturating_sub(1).min(GENERATIONS_APART) * GENERATION_NUMBERS
 }
 
 /// Transactions that one generation can have, at most.
 const GENERATION_NUMBERS: u64 = 1 << 40;
-/// Generations whose numbers are kept apart: more than people can begin.
+/// Generations that get a range of revisions of their own: more than operators will ever begin.
 const GENERATIONS_APART: u64 = 1 << 21;
 
 #[derive(Clone, PartialEq, Eq)]

@@ -54,7 +54,7 @@ impl SealedRecords<'_> {
     }
 }
 
-/// The open record at `key`, parsed, with its version.
+/// The unencrypted record at `key`, parsed, with its version.
 ///
 /// # Errors
 /// If the record has the wrong format.

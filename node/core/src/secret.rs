@@ -6,15 +6,15 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing, optimization_barrier};
 /// `N` secret bytes on the heap, wiped when dropped.
 ///
 /// ```compile_fail
-/// let s = claviger_core::secret::Secret::<32>::take([1; 32].into());
+/// let s = claviger_core::secret::Secret::<32>::from_zeroizing([1; 32].into());
 /// println!("{s:?}"); // a secret has no Debug
 /// ```
 /// ```compile_fail
-/// let s = claviger_core::secret::Secret::<32>::take([1; 32].into());
+/// let s = claviger_core::secret::Secret::<32>::from_zeroizing([1; 32].into());
 /// let t = s.clone(); // and no Clone
 /// ```
 /// ```compile_fail
-/// let s = claviger_core::secret::Secret::<32>::take([1; 32].into());
+/// let s = claviger_core::secret::Secret::<32>::from_zeroizing([1; 32].into());
 /// let same = s == s; // nor can it be compared
 /// ```
 #[derive(Zeroize, ZeroizeOnDrop)]

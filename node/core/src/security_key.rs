@@ -12,7 +12,7 @@ use crate::policy::Operation;
 use crate::record::{RecordKey, Table};
 use crate::time::UnixMs;
 
-/// Security keys of a cluster, and of one administrator, at most.
+/// The maximum number of security keys in a cluster, and per administrator.
 pub const SECURITY_KEYS_MAX: usize = 256;
 pub const SECURITY_KEYS_OF_ONE_MAX: usize = 8;
 /// Largest difference between the time in a statement and the node's, in milliseconds.

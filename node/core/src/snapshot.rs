@@ -243,7 +243,7 @@ pub struct Progress {
     pub last: Option<(ImageTable, Vec<u8>)>,
 }
 
-/// Why a part does not follow.
+/// Why a part is rejected as the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotNext {
     Malformed,

@@ -104,7 +104,7 @@ pub struct Checkpoint {
     pub index: u64,
     /// Transactions accepted up to there.
     pub sequence: u64,
-    /// SHA-256 of the LtHash over the lineage records: equal in every region at equal `sequence`.
+    /// SHA-256 of the LtHash over the lineage records: equal in every region at equal `revision`.
     pub shared: Digest,
     /// SHA-256 over the LtHash of everything else, `txn_count` and cluster time: equal, like `shared`, in all replicas at equal
     /// log index.
@@ -280,7 +280,7 @@ pub struct TxnKey {
 /// The result of a transaction. Every replica keeps it for [`TURNS_KEPT`] more transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Applied. Holds its number in the lineage, which is also the version of every record that it wrote.
+    /// Applied. Holds its revision, which is also the version of every record that it wrote.
     Accepted(Version),
     Refused(Conflict),
 }

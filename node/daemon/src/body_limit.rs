@@ -21,11 +21,11 @@ use tonic::Status;
 
 /// The next [`PART_BYTES`] of a message must arrive within this time, in milliseconds.
 const PART_MS_MAX: u64 = 30_000;
-/// The time starts again after each part of this length: a long message may arrive over a slow line.
+/// The timeout restarts after each part of this length, so that a long message can arrive over a slow connection.
 const PART_BYTES: usize = 256 << 10;
-/// Most bytes of long messages in one node whose answers were not sent yet; half of them for one certificate.
+/// The maximum bytes, in one node, of long messages whose answers were not sent yet. One certificate gets half of them.
 const LONG_BYTES_MAX: usize = 256 << 20;
-/// Most bytes of long answers to short messages (lists) that were not sent yet: in one node, and for one certificate.
+/// The maximum bytes of unsent long answers to short messages (lists): in one node, and for one certificate.
 const ANSWERS_BYTES_MAX: usize = 256 << 20;
 const ANSWERS_BYTES_OF_ONE_MAX: usize = 32 << 20;
 /// Longest message or answer, in bytes, that counts as short. Short ones are never refused because of what others send.
@@ -48,8 +48,8 @@ impl Long {
         Arc::new(Long { most: ANSWERS_BYTES_MAX, most_of_one: ANSWERS_BYTES_OF_ONE_MAX, counted: Mutex::default() })
     }
 
-    /// Counts `bytes` more of a message that has `whole` bytes by now. False if there is no room; they are counted
-    /// anyway. There is always room for the only message of a key.
+    /// Counts `bytes` more of a message that now has `message_bytes` bytes. Returns false if the budget is exceeded;
+    /// the bytes are counted anyway. A key's only message always fits.
     fn has_room_for(&self, key: Digest, bytes: usize, whole: usize) -> bool {
         let (all, of_one) = &mut *self.counted.lock();
         let one = of_one.entry(key).or_default();
@@ -69,7 +69,7 @@ impl Long {
     }
 }
 
-/// The bytes of one message or answer, counted in [`Long`] until this is dropped.
+/// The bytes of one message or answer, counted in a [`ByteBudget`] until this is dropped.
 pub struct Counted {
     key: Digest,
     long: Arc<Long>,
@@ -81,7 +81,7 @@ impl Counted {
         Counted { key, long, bytes: AtomicUsize::new(0) }
     }
 
-    /// Counts it with its length so far. False if there is no room.
+    /// Grows the reservation to `bytes`, the length so far. Returns false if the budget is exceeded.
     pub fn grows_to(&self, bytes: usize) -> bool {
         let more = bytes - self.bytes.swap(bytes, Ordering::Relaxed);
         self.long.has_room_for(self.key, more, bytes)
@@ -210,7 +210,7 @@ mod tests {
             assert_eq!(
                 next(&mut begun(key, &[four], &long)).await,
                 Err(Code::ResourceExhausted),
-                "half of it is theirs"
+                "one key gets half of the budget"
             );
         }
         let mut only = begun(3, &[four], &long);
@@ -225,6 +225,6 @@ mod tests {
         assert_eq!(long.counted.lock().0, four, "the answer of one has not left yet");
         drop(answer);
         let (all, of_one) = &*long.counted.lock();
-        assert_eq!((*all, of_one.len()), (0, 0), "nobody is remembered");
+        assert_eq!((*all, of_one.len()), (0, 0), "no entry is left");
     }
 }

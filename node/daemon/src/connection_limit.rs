@@ -13,7 +13,7 @@ use std::{
 
 pub struct ConnectionLimit {
     most: usize,
-    /// Most permits for one key, which always gets its first one. None: half of what other keys leave free.
+    /// The maximum permits for one key, which always gets its first one. None: half of what other keys leave free.
     most_of_one: Option<usize>,
     taken: Mutex<Taken>,
 }
@@ -106,12 +106,12 @@ mod tests {
         let others: Vec<ConnectionPermit> = (0..2).map(|_| places.take(other).unwrap()).collect();
         assert_eq!((places.take(one).err(), places.take(other).err()), (Some(Full::All), Some(Full::All)));
         let third = places.take(Digest([3; 32]));
-        assert!(third.is_ok(), "whoever has none is let in");
+        assert!(third.is_ok(), "a key always gets its first permit");
         drop((held.pop(), third));
-        assert!(places.take(one).is_ok(), "it was given free, and is again");
+        assert!(places.take(one).is_ok(), "a released permit is available again");
         drop((held, others));
         let taken = places.taken.lock();
-        assert_eq!((taken.all, taken.of_one.len()), (0, 0), "nobody is remembered");
+        assert_eq!((taken.all, taken.of_one.len()), (0, 0), "no entry is left");
     }
 
     #[test]

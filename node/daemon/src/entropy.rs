@@ -16,7 +16,7 @@ use rustix::{
 use std::cell::RefCell;
 use zeroize::Zeroize;
 
-/// Most bytes from one seed.
+/// The maximum bytes drawn from one seed.
 const RESEED_BYTES_MAX: u64 = 1 << 20;
 /// Longest age of a seed, in full seconds of [`CLOCK`]: in real time up to one second more.
 const RESEED_SECONDS_MAX: i64 = 1;

@@ -12,7 +12,7 @@ pub struct EvictOldest {
 }
 
 impl EvictOldest {
-    /// Starts a task. Evicts the oldest ones, so that at most `most` are running.
+    /// Starts a task. Evicts the oldest ones, so that at most `tasks_max` are running.
     pub fn begin(&mut self, most: usize, work: impl Future<Output = ()> + Send + 'static) {
         while self.by_age.len() >= most {
             self.drop_oldest();

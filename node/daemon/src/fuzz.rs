@@ -17,7 +17,7 @@ pub const TARGETS: &[Target] = &[("certificate", certificate), ("config", config
 
 const DOMAIN: &str = "acme.example";
 
-/// First inputs beside the format vectors.
+/// Initial inputs, in addition to the format vectors.
 pub fn seeds() -> Vec<Vec<u8>> {
     let node = shown(&["spiffe://acme.example/claviger/node/2"]);
     let app = shown(&["spiffe://acme.example/claviger/service/app"]);
@@ -61,7 +61,7 @@ fn certificate(der: &[u8]) {
     }
 }
 
-/// A configuration is accepted, or refused with at least one mistake that names the file.
+/// A configuration is accepted, or refused with at least one error that names the file.
 fn config(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Err(mistakes) = Config::read(Path::new("clavigerd.toml"), text, BTreeMap::new()) {

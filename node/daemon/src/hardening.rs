@@ -49,7 +49,7 @@ fn lock_memory() -> io::Result<()> {
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?)
 }
 
-/// True if this cannot be found out.
+/// Also true if the swap configuration cannot be read.
 fn has_swap() -> bool {
     fs::read_to_string("/proc/swaps").map_or(true, |swaps| swaps.lines().count() > 1)
 }
@@ -63,7 +63,7 @@ mod tests {
     /// Runs in a process of its own, because hardening cannot be undone.
     #[test]
     fn nobody_reads_the_memory_of_the_process_nor_is_it_dumped() {
-        let words = ["--exact", "hardening::tests::once_hardened", "--ignored"];
+        let words = ["--exact", "hardening::tests::hardened_process_is_not_dumpable", "--ignored"];
         let out = Command::new(std::env::current_exe().unwrap()).args(words).output().unwrap();
         let said = String::from_utf8_lossy(&out.stdout);
         assert!(out.status.success() && said.contains("1 passed"), "{said}");

@@ -1,5 +1,6 @@
-//! `node.pub` in the data folder: the number and the public key of the node that last started there. `check` cannot open the
-//! database of a running node, and finds a replaced key through this file, while the node can still be saved.
+//! `node.pub` in the data folder: the number and the public key of the node that last started there. `clavigerd check`
+//! cannot open the database of a running node, so it uses this file to detect a replaced key while the node can still
+//! be saved.
 
 use crate::config::Config;
 use claviger_env::network::PeerCertificate;

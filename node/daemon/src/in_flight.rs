@@ -23,7 +23,7 @@ use tonic::Status;
 /// flooded node. A health watch can last as long as its caller likes.
 const HEALTH: &str = "/grpc.health.v1.Health/";
 const SEAL: &str = "/claviger.v1.Seal/";
-/// Most requests to [`SEAL`] under way, in all and with one certificate.
+/// The maximum number of requests in flight under [`SEAL_PATH_PREFIX`], in all and for one certificate.
 const SEAL_MAX: usize = 1_024;
 const SEAL_OF_ONE_MAX: usize = 16;
 
@@ -39,7 +39,7 @@ pub struct InFlight {
 }
 
 impl InFlight {
-    /// At most `most` requests, half of them with one certificate.
+    /// At most `total_max` requests, half of them with one certificate.
     pub fn new(most: usize, traffic: Traffic) -> Self {
         InFlight::shared(most, most.div_ceil(2), traffic)
     }
@@ -55,7 +55,7 @@ impl InFlight {
         self.counted(self.room.take(key))
     }
 
-    /// The same, by the limit for that path.
+    /// Like `try_acquire`, under the limit that applies to `path`.
     fn admit(&self, path: &str, key: Digest) -> Option<RequestPermit> {
         let room = match path {
             _ if path.starts_with(SEAL) => &self.seal,

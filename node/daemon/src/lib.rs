@@ -145,11 +145,12 @@ pub fn check(file: &Path) -> Done<String> {
     data_folder::check(&config.node.data_dir)?;
     let mut text = config.to_string();
     match identity_file::compare(&config, &credentials.identity) {
-        // As text: status 3 is for a node that was started.
+        // Returned as text, so that the exit status is not 3: that status is only for a node that was started.
         Ok(compared) => compared.map_err(|other| other.to_string())?,
         Err(e) => writeln!(text, "# tls.peers: the key was not compared with that of the data folder: {e}")?,
     }
-    // Only a warning: a service that checks before each start must get to the start, whose status 3 ends its retries.
+    // Only a warning: a service that checks before each start must reach the start, whose exit status 3 ends its
+    // retries.
     if let Err(removed) = removal::check(&config.node.data_dir) {
         writeln!(text, "# node: {removed}")?;
     }

@@ -18,7 +18,7 @@ use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 pub const PROTOCOL: &[u8] = b"claviger-peer/1";
 /// Longest message, in bytes: a frame and its overhead.
 pub const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_MAX + 1_024;
-/// After this silence, in milliseconds, the end that dialled sends a ping.
+/// After this long without traffic, in milliseconds, the end that dialled sends a ping.
 pub const KEEP_ALIVE_MS: u64 = 5_000;
 /// If nothing arrives for this time after that, in milliseconds, it drops the connection.
 pub const KEEP_ALIVE_ANSWER_MS_MAX: u64 = 3_000;
@@ -42,9 +42,9 @@ pub fn split<S: AsyncRead + AsyncWrite>(stream: S) -> (Incoming<S>, WriteHalf<S>
     (FramedRead::new(read, codec), write)
 }
 
-/// Writes what arrives in `from`, as much at once as is waiting, until all senders are dropped. `message` makes a
-/// message of each item, with a value that is dropped after the message is written; None skips the item. `went` is
-/// called whenever a part was written and more is left.
+/// Writes the items that arrive in `from`, batching those that are queued, until all senders are dropped. `message`
+/// turns each item into a message and a guard that is dropped after the message is written; None skips the item.
+/// `on_progress` is called whenever a part was written and more is left.
 ///
 /// # Errors
 /// Those of the connection.

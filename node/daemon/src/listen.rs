@@ -46,15 +46,15 @@ use tonic::{
     transport::{Server, server::Connected},
 };
 
-/// Unless its certificate expires or loses its authority, a connection lives at least this long, in milliseconds: its caller learns why calls
-/// are refused.
+/// A connection lives at least this long, in milliseconds, so that its caller learns why calls are refused. This does
+/// not apply if its certificate expires or loses its authority.
 const PARTING_MS: u64 = 5_000;
 pub const HANDSHAKE_MS_MAX: u64 = 5_000;
 /// Connections that the system holds for us before we accept them.
 const BACKLOG: u32 = 4_096;
 /// Proven connections that wait for gRPC to take them.
 const GUESTS_WAITING_MAX: usize = 64;
-/// Pause when the process has no file descriptor left, in milliseconds: no event tells when one is free.
+/// Pause when the process has no file descriptor left, in milliseconds: no event signals that one is free.
 const NO_FILES_PAUSE_MS: u64 = 10;
 /// The protocol name of callers in TLS (ALPN).
 pub const HTTP2: &[u8] = b"h2";
@@ -78,7 +78,7 @@ pub async fn stopped(mut stop: Stop) {
     let _ = stop.wait_for(|s| *s).await;
 }
 
-/// Why a connection must be closed now, if it must. `I` describes its other end.
+/// Returns the reason if a connection must be closed now. `I` describes its other end.
 pub type Closes<I> = dyn Fn(&I) -> Option<&'static str> + Send + Sync;
 
 /// Settings of a listener. `I` is what gRPC handlers learn about the certificate of a connection.
@@ -90,10 +90,11 @@ pub struct ListenerConfig<I> {
     pub protocol: &'static [u8],
     /// While this service is not healthy, connections are closed before their handshake.
     pub only_while_healthy: Option<Arc<Service>>,
-    /// Makes what handlers find in a request's extensions from the leaf certificate in DER. None refuses the
-    /// connection.
+    /// Builds, from the leaf certificate in DER, the value that handlers find in a request's extensions. None refuses
+    /// the connection.
     pub admit: Box<dyn Fn(Bytes) -> Option<I> + Send + Sync>,
-    /// Closes connections, but not in their first moments, so that callers learn why their calls are refused.
+    /// Decides whether to close a connection. Not called in its first moments, so that callers learn why their calls
+    /// are refused.
     pub closes: Box<Closes<I>>,
     /// Whether other responses are about to be written. A small write then waits, and is sent together with them.
     pub more_follows: Box<dyn Fn() -> bool + Send + Sync>,
@@ -170,8 +171,8 @@ pub fn admitted<I: Send + 'static>(
 pub type Request = tonic::codegen::http::Request<tonic::body::Body>;
 pub type Response = tonic::codegen::http::Response<tonic::body::Body>;
 
-/// Answers other requests than gRPC with status 415, as gRPC's specification asks. Its own errors have status 200, which an HTTP client
-/// takes for success.
+/// Answers requests that are not gRPC with status 415, as gRPC's specification asks. gRPC's own errors have status 200,
+/// which an HTTP client takes for success.
 #[derive(Clone)]
 struct GrpcOnly<S>(S);
 

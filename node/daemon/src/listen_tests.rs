@@ -45,7 +45,11 @@ impl tonic::server::UnaryService<Vec<u8>> for Mirrored {
     type Future = std::future::Ready<Result<tonic::Response<Bytes>, tonic::Status>>;
 
     fn call(&mut self, request: tonic::Request<Vec<u8>>) -> Self::Future {
-        let leaf = request.extensions().get::<Bytes>().expect("the door admits only with a leaf").clone();
+        let leaf = request
+            .extensions()
+            .get::<Bytes>()
+            .expect("the listener admits only connections with a leaf certificate")
+            .clone();
         std::future::ready(Ok(tonic::Response::new(leaf)))
     }
 }
@@ -86,7 +90,7 @@ fn house(handshakes: usize, connections: usize) -> House {
 }
 
 impl House {
-    /// Waits until the listener's tasks have counted this.
+    /// Waits until the listener's metrics satisfy `counted`.
     async fn comes_to(&self, counted: impl Fn(&Traffic) -> bool) {
         let counting = async {
             while !counted(&self.traffic) {
@@ -210,7 +214,7 @@ async fn refuses_connections_over_the_limit_and_gives_places_free() {
     let mut second = house.connect(Some(&other), TLS13).await.unwrap();
     assert!(asked(&mut first.0).await.is_some() && asked(&mut second.0).await.is_some());
     assert_eq!(house.ask(Some(&caller), TLS13).await, None);
-    assert!(asked(&mut first.0).await.is_some(), "those within stay");
+    assert!(asked(&mut first.0).await.is_some(), "admitted connections stay open");
     house.comes_to(|t| (t.connections.get(), t.connections_refused.get()) == (2, 2)).await;
     drop(first);
     house.comes_to(|t| t.connections.get() == 1).await;
@@ -219,7 +223,7 @@ async fn refuses_connections_over_the_limit_and_gives_places_free() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(5), again).await.expect("the place is free again");
+    tokio::time::timeout(Duration::from_secs(5), again).await.expect("the permit is free again");
 }
 
 #[tokio::test]

@@ -41,7 +41,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 const CONNECT_MS_MAX: u64 = 2_000;
 /// After a failure an address is not dialled again for this time, in milliseconds.
 const REDIAL_PAUSE_MS: u64 = 50;
-/// Most addresses remembered. A cluster has fewer, so only a mistake can reach this limit.
+/// The maximum number of addresses that are remembered. A cluster has fewer, so only a mistake can reach this limit.
 const LINES_MAX: usize = 256;
 /// A longer frame, in bytes, uses the connection for long frames.
 const SHORT_BYTES_MAX: usize = 64 << 10;
@@ -228,7 +228,7 @@ impl Asking {
         Asking { last: AtomicU64::new(0), alive: Mutex::new(Instant::now()), waiting: Mutex::default() }
     }
 
-    /// Called for each answer, and for each written part of a long frame: on a slow line, its answer arrives much
+    /// Called for each answer, and for each written part of a long frame: on a slow connection, its answer arrives much
     /// later.
     fn is_alive(&self) {
         *self.alive.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();

@@ -234,7 +234,9 @@ async fn who_reads_no_answers_is_dropped() {
     let bytes = [&u32::try_from(req.encoded_len()).unwrap().to_be_bytes()[..], &req.encode_to_vec()].concat();
     // Sends more than both systems can buffer, until writing fails.
     let asking = async { while stream.write_all(&bytes).await.is_ok() {} };
-    tokio::time::timeout(Duration::from_secs(20), asking).await.expect("it is closed while it asks");
+    tokio::time::timeout(Duration::from_secs(20), asking)
+        .await
+        .expect("the connection is closed while the peer still sends");
     assert_eq!(traffic.connections.get(), 0);
 }
 
@@ -325,7 +327,7 @@ async fn closes_what_is_no_frame_and_who_speaks_otherwise() {
     silent.alpn_protocols.clear();
     let stream = TcpStream::connect(to).await.unwrap();
     let connected = TlsConnector::from(Arc::new(silent)).connect(ServerName::from(to.ip()), stream).await.unwrap();
-    assert_eq!(told(connected, b"").await, 0, "nor is nothing agreed on");
+    assert_eq!(told(connected, b"").await, 0, "a connection without ALPN is closed too");
     assert_eq!(ask(&network, to, "still", 5_000).await.unwrap(), "1: still");
 }
 

@@ -19,7 +19,7 @@ use tonic::{Status, codegen::http::HeaderMap};
 /// reads.
 const PIECE_BYTES: usize = SHORT_BYTES;
 
-/// What a call occupies until its response was sent.
+/// The permits and reservations that a call holds until its response was sent.
 pub struct Held {
     pub _place: RequestPermit,
     pub message: Arc<Counted>,

@@ -69,11 +69,11 @@ struct Answered {
     place: Option<RequestPermit>,
 }
 
-/// The connection of one peer.
+/// Handles the connection of one peer.
 struct Line {
     node: SharedListener,
     bound: InFlight,
-    /// Most frames under way at once.
+    /// The maximum number of frames in flight at once.
     most: usize,
     stop: Stop,
 }
@@ -157,12 +157,13 @@ impl Line {
     }
 }
 
-/// Since when the peer has read nothing of the answer that is being written. None if nothing is being written.
+/// The time since which the peer has read nothing of the answer that is being written. None if nothing is being
+/// written.
 #[derive(Default)]
 struct Taking(Mutex<Option<Instant>>);
 
 impl Taking {
-    /// Lasts until the returned value is dropped.
+    /// Marks a write as in progress until the returned guard is dropped.
     fn begins(&self) -> Written<'_> {
         self.goes_on();
         Written(self)
@@ -235,10 +236,10 @@ mod tests {
             |bytes: usize| Ask { call: 1, kind: FrameKind::Raft as u32, within_ms: 1_000, body: vec![7; bytes].into() };
         let short = line.handle(from, req(SHORT_BYTES_MAX)).await;
         let enter = |key: u8| bound.enter(Digest([key; 32]));
-        assert!(enter(1).is_some(), "whoever does not read it keeps nobody out");
+        assert!(enter(1).is_some(), "an unread short answer holds no permit");
         let long = line.handle(from, req(SHORT_BYTES_MAX + 1)).await;
         assert!(enter(1).is_none());
-        assert!(enter(2).is_some(), "a node that has nothing else under way is heard");
+        assert!(enter(2).is_some(), "a node always gets its first permit");
         let turned_away = line.handle(from, req(1)).await;
         assert!(matches!(turned_away.reply.result, Some(WireResult::Refused(why)) if why.contains("too many")));
         assert!(matches!(short.reply.result, Some(WireResult::Body(_))));
@@ -256,7 +257,7 @@ mod tests {
         assert!(taking.look().is_ok());
         taking.goes_on();
         advance(almost).await;
-        assert!(taking.look().is_ok(), "it took something");
+        assert!(taking.look().is_ok(), "the peer has read something");
         advance(Duration::from_millis(1)).await;
         assert!(taking.look().is_err());
         drop(written);

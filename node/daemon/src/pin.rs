@@ -129,8 +129,8 @@ mod tests {
         write("4321");
         assert_eq!(reads(), Ok(b"4321".to_vec()));
         write("1234");
-        assert!(reads().is_err(), "nor is it when it comes back");
+        assert!(reads().is_err(), "the refused PIN is still remembered");
         fs::remove_file(folder.path().join("hsm-pin-refused")).unwrap();
-        assert_eq!(reads(), Ok(b"1234".to_vec()), "somebody has set it at the token");
+        assert_eq!(reads(), Ok(b"1234".to_vec()), "the operator has removed the marker");
     }
 }

@@ -145,7 +145,10 @@ mod tests {
         for _ in 0..CONNECTIONS_MAX * 2 {
             idle.push(TcpStream::connect(address).await.unwrap());
         }
-        assert!(said(address, &req("GET", "/metrics")).await.starts_with("HTTP/1.1 200"), "those who stand still");
+        assert!(
+            said(address, &req("GET", "/metrics")).await.starts_with("HTTP/1.1 200"),
+            "idle connections are evicted"
+        );
         stop.send(true).unwrap();
         serving.await.unwrap();
     }

@@ -51,7 +51,7 @@ impl Traffic {
         })
     }
 
-    /// Starts a handshake. It counts as failed unless [`Handshake::done`] is called.
+    /// Starts a handshake. It counts as failed unless [`HandshakeGuard::mark_succeeded`] is called.
     pub fn handshake(&self) -> Handshake {
         Handshake { failed: self.handshakes_failed.clone(), done: false }
     }

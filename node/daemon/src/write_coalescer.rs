@@ -17,8 +17,8 @@ pub(crate) struct WriteCoalescer {
 }
 
 impl WriteCoalescer {
-    /// Whether a write of `bytes` waits, because more follows. It waits only as long as it grows. The task is woken
-    /// after all tasks that are ready now.
+    /// True if a write of `bytes` should wait, because more follows. It waits only as long as it grows. The task is
+    /// woken after all tasks that are ready now.
     pub fn waits(&mut self, cx: &mut Context<'_>, bytes: usize, more_follows: impl Fn() -> bool) -> bool {
         let waits = bytes > self.bytes && bytes < HELD_BYTES_MAX && more_follows();
         self.bytes = if waits { bytes } else { 0 };
@@ -48,7 +48,7 @@ mod tests {
             assert!(!offered(&mut hold, cx, 100, false), "nothing follows");
             assert!(offered(&mut hold, cx, 100, true) && offered(&mut hold, cx, 200, true));
             assert!(!offered(&mut hold, cx, 200, true), "it has not grown");
-            assert!(offered(&mut hold, cx, 300, true), "what was taken is forgotten");
+            assert!(offered(&mut hold, cx, 300, true), "a completed write resets the size");
             assert!(!offered(&mut hold, cx, 400, false), "nothing follows any more");
             assert!(offered(&mut hold, cx, HELD_BYTES_MAX - 1, true));
             assert!(!offered(&mut hold, cx, HELD_BYTES_MAX, true), "it is enough");

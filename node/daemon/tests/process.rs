@@ -126,7 +126,7 @@ fn are_on_the_page(scrape: &str) {
     let missing: Vec<_> = told.difference(&listed).collect();
     assert!(told.len() > 20 && missing.is_empty(), "not in docs/metrics.md: {missing:?}");
     let gone: Vec<_> = listed.difference(&told).filter(|(name, _)| !later.contains(&name.as_str())).collect();
-    assert!(gone.is_empty(), "in docs/metrics.md, and no longer told: {gone:?}");
+    assert!(gone.is_empty(), "in docs/metrics.md, and no longer exported: {gone:?}");
 }
 
 /// Existing dashboards and alerts must go on working. Another test compares the page with a running node.

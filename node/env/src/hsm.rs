@@ -9,8 +9,8 @@ pub const HSM_SECRET_BYTES_MAX: usize = 128;
 
 /// A node's HSM.
 ///
-/// Contract, tested by [`crate::contract::hsm`]: a locked secret can be unlocked only with the same key and the same
-/// context, also after the HSM was disconnected.
+/// Contract, tested by [`crate::contract::check_hsm`]: a locked secret can be unlocked only with the same key and the
+/// same context, also after the HSM was disconnected.
 pub trait Hsm: Send + Sync + 'static {
     /// Locks a secret of at most [`HSM_SECRET_BYTES_MAX`] bytes. The result may be the same for the same secret and
     /// context.

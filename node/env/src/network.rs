@@ -123,7 +123,7 @@ pub enum PortState {
 
 /// Handles frames from other nodes.
 pub trait Listener: Send + Sync + 'static {
-    /// Answers one frame. An error is sent as [`CallFailed::Refused`].
+    /// Answers one frame. An error is sent as [`PeerCallFailed::Refused`].
     fn handle(&self, from: PeerCertificate, frame: Frame) -> BoxFuture<'static, Result<Bytes, String>>;
 }
 

@@ -4,7 +4,7 @@
 //! [`Context`]: its own random stream, clock rate and offset, and a way to end all tasks at once. All code that spawns
 //! tasks, sleeps or reads the time must use this module.
 
-#![allow(clippy::disallowed_methods, reason = "this is where everybody else is sent to")]
+#![allow(clippy::disallowed_methods, reason = "all other code must use these wrappers")]
 
 use rand_core::TryRng;
 use std::convert::Infallible;

@@ -52,7 +52,7 @@ impl<T> Shared<T> {
             if !change(&mut value) {
                 return false;
             }
-            // Must happen while `value` is locked: a receiver that read the new value with the old edition would be
+            // Must happen while `value` is locked: a receiver that read the new value with the old version would be
             // woken again for the change that it has just read.
             let mut state = self.state.lock();
             state.edition += 1;

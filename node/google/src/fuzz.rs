@@ -1,4 +1,4 @@
-//! What must hold for every request that creates a key: it is found again under the same name, and listed in its ring.
+//! Fuzz target for requests that create a key: the key must be found under the same name, and be listed in its ring.
 
 use crate::names::{KeyPath, Ring};
 use crate::{keys, v1};

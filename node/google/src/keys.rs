@@ -13,7 +13,7 @@ use claviger_server::service::{
 use claviger_server::{Session, call};
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Of Google's ProtectionLevel, CryptoKeyPurpose, CryptoKeyVersionAlgorithm and CryptoKeyVersionState.
+/// Values of Google's enums ProtectionLevel, CryptoKeyPurpose, CryptoKeyVersionAlgorithm and CryptoKeyVersionState.
 pub const SOFTWARE: i32 = 1;
 const ENCRYPT_DECRYPT: i32 = 1;
 const SYMMETRIC_ENCRYPTION: i32 = 1;

@@ -12,7 +12,7 @@ fn wanted(form: &'static str) -> InvalidRequest {
     InvalidRequest::BadName(BadName(form))
 }
 
-/// Without a dot, so that no key has two names.
+/// An ID must not contain a dot, so that no key has two names.
 fn id(text: &str) -> Parsed<Segment> {
     text.parse()
         .ok()

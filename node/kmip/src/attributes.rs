@@ -19,7 +19,8 @@ const POLICY_NAME: &str = "Operation Policy Name";
 /// An Activation Date up to this far ahead means "now" by a client's clock.
 const SKEW_SECONDS: i64 = 300;
 
-/// The attributes that only describe an object, each with the minor version that has it first. Names that begin with `x-` do so too.
+/// Attributes that only describe an object, each with the first minor version that has it. Names that begin with `x-`
+/// are descriptive too.
 const DESCRIPTIVE: [(&str, u32); 13] = [
     ("Application Specific Information", 0),
     ("Contact Information", 0),

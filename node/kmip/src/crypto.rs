@@ -87,7 +87,7 @@ fn data(req: &Item) -> Result<Vec<u8>> {
     req.field(Tag::Data)?.bytes()
 }
 
-/// Those of the request, or else those of the object.
+/// The Cryptographic Parameters of the request, or else those stored with the object.
 async fn parameters(batch: &Batch<'_>, req: &Item) -> Result<Item> {
     if let Some(given) = req.find(Tag::CryptographicParameters) {
         return given.structure().cloned();

@@ -1,4 +1,4 @@
-//! What must hold for every input of the parsers.
+//! Fuzz target: checks that every input of the parsers must pass.
 
 use crate::message::{Request, protocol_version};
 use crate::tags::Tag;

@@ -10,7 +10,7 @@ use claviger_core::object::ObjectRecord;
 use claviger_server::call;
 
 const CONDITIONS_MAX: usize = 32;
-/// As many identifiers fit into a response.
+/// This many identifiers fit into a response.
 const ANSWERED_MAX: usize = 25_000;
 
 pub async fn locate(batch: &mut Batch<'_>, req: &Item) -> Payload {
@@ -24,7 +24,8 @@ pub async fn locate(batch: &mut Batch<'_>, req: &Item) -> Payload {
         .find(|one| one.name == NAME)
         .map(|one| one.value.field(Tag::NameValue)?.text().map(String::from))
         .transpose()?;
-    // Offset Items is of 1.3, but Percona sends it in 1.0, and would ask for the same page for ever.
+    // Offset Items is new in 1.3, but Percona sends it in 1.0. If it were ignored, Percona would ask for the same page
+    // for ever.
     let offset = req.optional(Tag::OffsetItems, Item::integer)?.unwrap_or(0) as usize;
     let limit = req.optional(Tag::MaximumItems, Item::integer)?.filter(|limit| *limit > 0).unwrap_or(u32::MAX) as usize;
     let only_archived = req.optional(Tag::StorageStatusMask, Item::integer)? == Some(2);

@@ -38,7 +38,7 @@ pub fn split(req: &Item, spec: &mut ObjectSpec) -> Result<SecretBytes> {
     Ok(material)
 }
 
-/// The object as it was registered. Only a symmetric key can be had in another `format`.
+/// Rebuilds the object as it was registered. Only a symmetric key can be returned in another `format`.
 pub fn join(spec: &ObjectSpec, material: SecretBytes, format: Option<u32>) -> Result<Item> {
     let mut object = if spec.frame.is_empty() { frame(spec, RAW) } else { Item::decode(&spec.frame)? };
     let has = object.find(Tag::KeyBlock).and_then(|block| block.find(Tag::KeyFormatType)?.enumeration().ok());
@@ -56,7 +56,7 @@ pub fn join(spec: &ObjectSpec, material: SecretBytes, format: Option<u32>) -> Re
     Ok(object)
 }
 
-/// For objects that were generated, or registered through gRPC.
+/// The structure around the material, for objects that were generated, or registered through gRPC.
 fn frame(spec: &ObjectSpec, format: u32) -> Item {
     const SEED: u32 = 2;
     const FIRST_EXTENSION: u32 = 0x8000_0000;

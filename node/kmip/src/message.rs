@@ -8,7 +8,7 @@ use claviger_server::Session;
 use std::collections::BTreeSet;
 
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
-/// Also if the client allows more: an answer stays in memory until the client has read it.
+/// Applies even if the client allows more: a response stays in memory until the client has read it.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const BATCH_ITEMS_MAX: usize = 32;
 /// The newest version is 1.4.
@@ -23,7 +23,7 @@ pub fn body_bytes(head: [u8; HEAD_BYTES]) -> Result<usize> {
     }
 }
 
-/// The response to a request of which nothing was done.
+/// The response to a request that was refused before any of its operations ran.
 pub fn refusal(session: &Session, failure: Failure) -> Vec<u8> {
     response(session, 0, vec![outcome(None, Err(failure))])
 }
@@ -107,7 +107,7 @@ pub(crate) fn protocol_version(minor: u32) -> Item {
     Tag::ProtocolVersion.structure([Tag::ProtocolVersionMajor.integer(1), Tag::ProtocolVersionMinor.integer(minor)])
 }
 
-/// Leaves out what only the client understands: values of attributes, extensions, unknown operations.
+/// Skips the parts that only the client understands: attribute values, extensions, unknown operations.
 fn refuse_repeated_fields(item: &Item) -> Result<()> {
     if matches!(item.tag, Tag::AttributeValue | Tag::MessageExtension)
         || (item.tag == Tag::BatchItem && Operation::of(item).is_none())

@@ -12,7 +12,7 @@ use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord
 use claviger_server::service::{NewObjectRequest, RequestContext};
 use claviger_server::{Session, call};
 
-/// Each with its number, and the minor version that has it first.
+/// Defines the operations, each with its number and the first minor version that has it.
 macro_rules! operations {
     ($($name:ident $number:literal $since:literal,)+) => {
         #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ const PYKMIP_DEFAULT_NAMES: [&str; 7] =
 
 pub(crate) type Payload = Result<Vec<Item>>;
 
-/// What the operations of one request share.
+/// State that the operations of one request share.
 pub(crate) struct Batch<'a> {
     pub session: &'a Session,
     /// The request has version 1.`minor`.
@@ -93,7 +93,8 @@ impl Batch<'_> {
         }
     }
 
-    /// An identifier of another form becomes one that no object has, so that the call is authorised and recorded like any other.
+    /// A malformed identifier becomes one that no object has, so that the call is authorized and recorded like any
+    /// other.
     pub fn id(&self, req: &Item) -> Result<ObjectId> {
         match (req.find(Tag::UniqueIdentifier), self.placeholder) {
             (None, Some(id)) => Ok(id),

@@ -65,7 +65,7 @@ impl Tag {
 }
 
 impl Item {
-    /// Reads exactly one item. Memory is taken only for bytes that are there.
+    /// Reads exactly one item. Allocates only for bytes that are present, not for a claimed length.
     pub fn decode(mut bytes: &[u8]) -> Result<Item> {
         let item = read(&mut bytes, 1, &mut 0).map_err(Failure::invalid_message)?;
         if bytes.is_empty() { Ok(item) } else { Err(Failure::invalid_message("bytes follow the end of the message")) }

@@ -63,7 +63,7 @@ struct LeadHistory {
     lost: BTreeSet<NodeId>,
 }
 
-/// The first and the last of a row of calls without a long pause.
+/// The first and the last call in a series without a long pause.
 #[derive(Clone, Copy)]
 struct Streak {
     first: Instant,

@@ -49,7 +49,7 @@ pub(crate) struct CorruptionChecker {
 }
 
 impl CorruptionChecker {
-    /// This node's state at the revision that it shows, if it still remembers that entry.
+    /// This node's state at its applied position, if it still remembers that entry.
     pub fn own(&self) -> Option<Checkpoint> {
         let index = self.shared_state.view.read().revision().index;
         self.shared_state.machine.lock().checkpoint_at(index)
@@ -78,8 +78,8 @@ impl CorruptionChecker {
         count.verdict(all)
     }
 
-    /// Returns this node's state as of log entry `index`, and waits up to `COME_WAIT` until that is applied. Empty if this node no longer
-    /// remembers that entry, or is too far behind it.
+    /// Returns this node's state as of log entry `index`, and waits up to `APPLY_WAIT` until that is applied. Empty if
+    /// this node no longer remembers that entry, or is too far behind it.
     pub async fn testify(&self, index: u64) -> pb::CompareReply {
         let near = index <= self.shared_state.view.read().revision().index.saturating_add(RECENT_ENTRIES as u64);
         let mut revision = self.shared_state.revision.subscribe();
@@ -129,8 +129,9 @@ impl Count {
         self.heard.iter().any(|said| said.state != self.own)
     }
 
-    /// Unproven states can confirm a proven one, but never outvote another state. They confirm each other only if `all` voters were asked and
-    /// none disagrees: otherwise a cluster that has lost every proven state could never write a checkpoint again.
+    /// Unproven states can confirm a proven one, but never outvote another state. They confirm each other only if all
+    /// voters were asked (`all_answered`) and none disagrees: otherwise a cluster that has lost every proven state
+    /// could never write a checkpoint again.
     fn verdict(&self, all: bool) -> Verdict {
         let of_one_mind = |state: &Checkpoint, any: bool| {
             self.heard.iter().filter(|said| said.state == *state && (any || said.proven)).count() >= self.majority

@@ -290,7 +290,7 @@ impl Discovery {
 
     /// True unless the other node's chain contradicts `base`, by the length, head and generation that it reports.
     fn is_ours(&self, reply: &pb::AcquaintReply, base: &ConfigChain) -> bool {
-        // A node without configs reports length 0. A longer chain, of which only a part came, is requested again.
+        // A node without configs reports length 0. If only a part of a longer chain arrived, it is requested again.
         let Some(last) = reply.length.checked_sub(1).filter(|_| reply.length <= base.length()) else { return true };
         let own = self.links(last, reply.length).pop();
         let same = own.is_none_or(|link| sha256(&[&link.to_bytes()]).0[..] == reply.head[..]);
@@ -365,7 +365,8 @@ impl Discovery {
         Ok(reply.encode_to_vec().into())
     }
 
-    /// This node's config chain, the generation that it has a recovery grant for but has not begun (or 0), and the end of its log.
+    /// This node's config chain, the generation that it has a mandate for but has not begun (or 0), and the end of its
+    /// log.
     pub(crate) fn stands(&self) -> (Arc<ConfigChain>, u64, LogPlace) {
         let nothing = LogPlace { term: 0, leader: 0, index: 0 };
         let mandated = self.peers.recovery_grant().map_or(0, |signed| signed.mandate.generation);
@@ -419,7 +420,7 @@ fn announcements(said: &[Bytes]) -> Vec<Announcement> {
     said.iter().take(PRESENT_MAX).filter_map(|bytes| Announcement::from_bytes(bytes).ok()).collect()
 }
 
-/// A chain of one config. Fails unless `founding` is the genesis of `lineage`.
+/// A chain of one config. Fails unless `signed_genesis` is the genesis of `lineage`.
 fn begun(founding: &[u8], first: SignedConfig, lineage: Lineage) -> Result<ConfigChain, CallFailed> {
     let founding = SignedGenesis::from_bytes(founding).map_err(|_| unreadable())?;
     let ours = lineage_of(&founding.genesis) == lineage;

@@ -69,7 +69,11 @@ where
     let Ok(value) = decode::<T>(Bytes::copy_from_slice(bytes)) else { return };
     let once = encode(&value);
     let again = decode::<T>(once.clone()).ok();
-    assert!(again.is_some_and(|again| encode(&again) == once), "{} changes on its way", std::any::type_name::<T>());
+    assert!(
+        again.is_some_and(|again| encode(&again) == once),
+        "{} changes in a round trip",
+        std::any::type_name::<T>()
+    );
 }
 
 fn raft_wire(bytes: &[u8]) {
@@ -95,7 +99,7 @@ fn raft_wire(bytes: &[u8]) {
 fn message<M: Message + Default + PartialEq>(bytes: &[u8]) {
     let Ok(message) = M::decode(bytes) else { return };
     let again = M::decode(&message.encode_to_vec()[..]).ok();
-    assert!(again == Some(message), "{} changes on its way", std::any::type_name::<M>());
+    assert!(again == Some(message), "{} changes in a round trip", std::any::type_name::<M>());
 }
 
 fn ledger_frames(bytes: &[u8]) {
@@ -116,7 +120,7 @@ fn ledger_frames(bytes: &[u8]) {
     known(bytes);
 }
 
-/// The same for what is known about a node's disk.
+/// Checks the round trip of the facts that are known about a node's disk.
 fn known(bytes: &[u8]) {
     let Ok((node, known)) = pb::Known::decode(bytes).map_err(|_| ()).and_then(|m| Known::from_wire(m).map_err(drop))
     else {
@@ -124,7 +128,7 @@ fn known(bytes: &[u8]) {
     };
     assert!(
         Known::from_wire(known.to_wire(node)).is_ok_and(|again| again == (node, known)),
-        "known changes on its way"
+        "disk facts change in a round trip"
     );
 }
 

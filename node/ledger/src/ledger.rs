@@ -189,7 +189,8 @@ impl Ledger {
         self.0.shared_state.view.read().clone()
     }
 
-    /// How much of the log this node has applied. `started_at` is [`Ledger::confirmed_at`], or zero before the first confirmed round.
+    /// How much of the log this node has applied. `started_at` is [`Ledger::last_confirmed_round_start`], or zero
+    /// before the first confirmed round.
     pub fn revision(&self) -> Revision {
         // Read the time before the view: the records must not be older than the round.
         let started_at = self.confirmed_at().unwrap_or_default();

@@ -72,7 +72,7 @@ impl MembershipReconciler {
 
     /// Takes the next step towards the member list, if there is one, and returns it.
     async fn look(&self) -> Result<Option<Step>, String> {
-        // In recovery mode, the node votes alone. It must add no other node until the recovery grant is in the config chain.
+        // In recovery mode, the node votes alone. It must add no other node until the mandate is in the config chain.
         if !self.raft.is_leader() || self.peers.recovery_grant().is_some() {
             return Ok(None);
         }
@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(
             next(&promoted, &between, NodeId(1)),
             Some(Step::Vote(set(&[1, 2, 3, 4]))),
-            "it ends what was begun"
+            "it completes the joint consensus"
         );
     }
 
@@ -265,7 +265,7 @@ mod tests {
         assert_eq!(
             next(&without, &one_is_off, NodeId(1)),
             Some(Step::HandOver(NodeId(3))),
-            "not to who lacks something"
+            "not to a node that lacks entries"
         );
     }
 }

@@ -1,4 +1,5 @@
-//! What a data folder says about itself: its node, its disk, its cluster, and how often the node has started on it.
+//! The identity that is stored in a data folder: its node, its disk, its cluster, and how often the node has started on
+//! it.
 
 use crate::machine::{ConfigChain, lineage_of};
 use crate::peers::Ahead;
@@ -16,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const SELF: &[u8] = b"node";
 const GENESIS: &[u8] = b"genesis";
-/// If present, the next start clears everything except `SELF`.
+/// If present, the next start clears everything except `IDENTITY_KEY`.
 const ABANDONED: &[u8] = b"abandoned";
 /// The config chain with which this node joined its cluster, until the records contain it.
 const CHAIN: &[u8] = b"chain";
@@ -26,7 +27,7 @@ const FORMAT: u16 = 1;
 /// Maximum number of configs in a stored chain.
 const LINKS_MAX: usize = 1 << 20;
 
-/// The value at `SELF`: to which node and disk the folder belongs.
+/// The value at `IDENTITY_KEY`: to which node and disk the folder belongs.
 struct Page {
     node: NodeId,
     disk: DiskId,
@@ -77,7 +78,7 @@ impl Found {
         self.genesis.as_ref().map(lineage_of)
     }
 
-    /// True if everything except `SELF` must be cleared.
+    /// True if everything except `IDENTITY_KEY` must be cleared.
     pub fn abandoned(&self) -> bool {
         self.abandoned
     }
@@ -88,7 +89,7 @@ pub(crate) struct NodeFiles {
     disk: Arc<dyn Disk>,
     page: Page,
     genesis: Mutex<Option<Genesis>>,
-    /// If set, the next start clears everything except `SELF`.
+    /// If set, the next start clears everything except `IDENTITY_KEY`.
     abandoned: AtomicBool,
 }
 
@@ -250,7 +251,7 @@ fn chain_bytes(ahead: &Ahead) -> Vec<u8> {
     w.into_bytes()
 }
 
-/// Clears everything except `SELF`, because this is still the same disk.
+/// Clears everything except `IDENTITY_KEY`, because this is still the same disk.
 fn clear(batch: &mut Batch) {
     for space in Space::ALL.into_iter().filter(|space| *space != Space::Node) {
         batch.delete_range(space, &[][..], &AFTER_ALL_KEYS[..]);

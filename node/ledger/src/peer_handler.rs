@@ -345,8 +345,11 @@ mod tests {
         let own = Vote::new_committed(7, 1);
         let believed = |vote: Vote| believable(NodeId(2), &vote, &own);
         assert!(believed(Vote::new_committed(8, 2)) && believed(Vote::new(7 + TERMS_AHEAD_MAX, 2)));
-        assert!(believed(Vote::new(3, 2)), "an older one is Raft's to refuse");
-        assert!(!believed(Vote::new_committed(8, 3)) && !believed(Vote::new_committed(7, 1)), "another's name");
+        assert!(believed(Vote::new(3, 2)), "Raft itself refuses an older vote");
+        assert!(
+            !believed(Vote::new_committed(8, 3)) && !believed(Vote::new_committed(7, 1)),
+            "the vote names another node"
+        );
         assert!(!believed(Vote::new(8 + TERMS_AHEAD_MAX, 2)) && !believed(Vote::new(u64::MAX, 2)));
     }
 

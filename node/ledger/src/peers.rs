@@ -111,7 +111,7 @@ pub(crate) struct Peers {
     /// Locations that the nodes report, including this one. No decision depends on them.
     locations: RwLock<BTreeMap<NodeId, Segment>>,
     genesis: RwLock<Option<(Lineage, Genesis)>>,
-    /// The recovery grant that this disk has carried out, if any.
+    /// The mandate that this disk has carried out, if any.
     mandate: Option<SignedRecoveryGrant>,
     /// A chain that peers have proven and that may be newer than this node's records.
     ahead: RwLock<Option<Ahead>>,
@@ -152,8 +152,8 @@ impl Peers {
         }
     }
 
-    /// The recovery grant under which this node votes alone, until the generation that it allows has begun. Until then, this node exchanges
-    /// only discovery frames with others.
+    /// The mandate under which this node votes alone, until the generation that it allows has begun. Until then, this
+    /// node exchanges only discovery frames with others.
     pub fn recovery_grant(&self) -> Option<&SignedRecoveryGrant> {
         let chain = self.shared_state.view.read().0.chain.clone();
         let generation = chain.head().map_or(0, |link| link.header.generation);
@@ -318,8 +318,8 @@ impl Peers {
         self.addresses.keys().chain(announced.keys()).filter(|node| **node != self.node).copied().collect()
     }
 
-    /// As [`Peers::others`]. After a recovery also the nodes that were left behind, if their addresses are known: they may have received a
-    /// recovery grant as well.
+    /// As [`Peers::other_nodes`]. After a recovery also the nodes that were left behind, if their addresses are known:
+    /// they may have received a mandate as well.
     pub fn neighbours(&self) -> BTreeSet<NodeId> {
         let mut all = self.others();
         if self.chain().generation() > 1 && self.recovery_grant().is_none() {

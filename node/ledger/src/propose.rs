@@ -42,8 +42,8 @@ struct Waiting {
     handle: Arc<ProposalHandle>,
 }
 
-/// State of one transaction, shared by its proposer, which may give up, and its batch, which may be offered to a leader. A
-/// transaction that the proposer was told will not happen is never offered afterwards.
+/// State of one transaction, shared by its proposer, which may give up, and its batch, which may be offered to a
+/// leader. Once the proposer was told that a transaction will not be applied, it is never offered.
 struct ProposalHandle {
     /// Position in the queue. A transaction that is requeued keeps it.
     place: u64,

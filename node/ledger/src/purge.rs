@@ -86,7 +86,8 @@ impl Purger {
         }
     }
 
-    /// Asks for the needs of other nodes between two looks at the log, so that no lock is held while another one is taken.
+    /// Collects the needs of other nodes between two reads of the log size, so that no lock is held while another one
+    /// is taken.
     fn first_kept(&self) -> Option<u64> {
         if !self.log.log_size(|log_size| self.bounds.exceeded(log_size.size())) {
             return None;
@@ -154,7 +155,7 @@ mod tests {
     fn a_follower_that_is_near_keeps_what_it_needs_and_one_that_is_away_does_not() {
         let log_size = log(100, 10);
         assert_eq!(BOUNDS.first_kept(&log_size, &needs(&[])), 90);
-        assert_eq!(BOUNDS.first_kept(&log_size, &needs(&[99, 100])), 90, "whoever has all keeps nothing");
+        assert_eq!(BOUNDS.first_kept(&log_size, &needs(&[99, 100])), 90, "up-to-date followers need no extra entries");
         assert_eq!(BOUNDS.first_kept(&log_size, &needs(&[99, 60])), 60);
         assert_eq!(BOUNDS.first_kept(&log_size, &needs(&[50, 60])), 50);
         assert_eq!(

@@ -78,7 +78,7 @@ pub(crate) struct ReadIndex {
     round_limit: Duration,
     forming: Mutex<Vec<Waiter>>,
     bell: Notify,
-    /// `bell` also rings when this many requests are in the forming round. 0 if no round waits for more.
+    /// `round_notify` also fires when this many requests are in the forming round. 0 if no round waits for more.
     wanted: AtomicUsize,
     /// Start of the last confirmed round that this node has caught up with.
     caught_up: Mutex<Option<Duration>>,

@@ -1,10 +1,11 @@
-//! A recovery grant on this node's disk. It is stored while the node runs, and carried out at the next start, before Raft begins. If
-//! it were carried out while Raft runs, a node could end up voting alone without the right to.
+//! A mandate on this node's disk. It is stored while the node runs, and carried out at the next start, before Raft
+//! begins. If it were carried out while Raft runs, a node could end up voting alone without the right to.
 //!
-//! From then on the node votes alone, and its log ends with an entry that says so. It answers only discovery frames and serves no
-//! keys until the config that begins the next generation is applied. A crash can interrupt any step: the step is then repeated.
+//! From then on the node votes alone, and its log ends with an entry that says so. It answers only discovery frames and
+//! serves no keys until the config that begins the next generation is applied. A crash can interrupt any step: the step
+//! is then repeated.
 //!
-//! Must not contain: who may request a grant and how signatures are gathered (server), what a grant says (core).
+//! Must not contain: who may request a mandate and how signatures are gathered (server), what a mandate says (core).
 
 use crate::raft::log::Log;
 use crate::raft::restore;
@@ -21,7 +22,7 @@ use std::sync::Arc;
 const MANDATE: &[u8] = b"mandate";
 const FORMAT: u16 = 1;
 
-/// A recovery grant, and whether this disk has carried it out.
+/// A mandate, and whether this disk has carried it out.
 #[derive(Clone)]
 pub(crate) struct Kept {
     carried_out: bool,
@@ -41,8 +42,8 @@ impl Canonical for Kept {
     }
 }
 
-/// Stores a recovery grant for the next start. If this disk has already carried out a grant for the same generation, the node continues
-/// to vote alone, under the new grant. A grant for an earlier generation has no effect any more.
+/// Stores a mandate for the next start. If this disk has already carried out a mandate for the same generation, the
+/// node continues to vote alone, under the new mandate. A mandate for an earlier generation has no effect any more.
 pub(crate) async fn keep(disk: &dyn Disk, signed: SignedRecoveryGrant) -> Result<(), DiskFailed> {
     let before = disk.read(Space::Node, MANDATE)?.and_then(|stored| Kept::from_bytes(&stored).ok());
     let same = |kept: Kept| kept.carried_out && kept.signed.mandate.generation == signed.mandate.generation;
@@ -51,11 +52,11 @@ pub(crate) async fn keep(disk: &dyn Disk, signed: SignedRecoveryGrant) -> Result
     disk.write(batch).await
 }
 
-/// A recovery grant is still carried out this long after it has expired, in milliseconds, because a host takes time to start.
+/// A mandate is still carried out this long after it has expired, in milliseconds, because a host takes time to start.
 const GRACE_MS: u64 = 3_600_000;
 
-/// Returns the recovery grant that this disk has carried out, and whether that happened in this call. Deletes a grant that has expired or
-/// whose ground no longer exists, because the cluster may have continued meanwhile.
+/// Returns the mandate that this disk has carried out, and whether that happened in this call. Deletes a mandate that
+/// has expired or whose recovery source no longer exists, because the cluster may have continued meanwhile.
 pub(crate) async fn carry_out(
     disk: &Arc<dyn Disk>,
     node: NodeId,
@@ -88,8 +89,8 @@ pub(crate) async fn carry_out(
     Ok((Some(kept.signed), true))
 }
 
-/// Adds the writes of a recovery grant to `batch`. Returns true if its ground exists: a log of that cluster that is at least as long, or
-/// that very snapshot on a disk that holds nothing else.
+/// Adds the writes of a mandate to `batch`. Returns true if its recovery source exists: a log of that cluster that is
+/// at least as long, or exactly that snapshot on a disk that holds nothing else.
 fn prepare(
     disk: &Arc<dyn Disk>,
     node: NodeId,

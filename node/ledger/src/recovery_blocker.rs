@@ -1,5 +1,6 @@
-//! Checks that must pass before a node continues without a majority. It asks every known node once more how the cluster stands, even if
-//! it has no contact with others. The answers are not proven, but they can only prevent a recovery.
+//! Checks that must pass before a node continues without a majority. The node asks every known node once more for the
+//! state of the cluster, even if it has no contact with others. The answers are not proven, but they can only prevent a
+//! recovery.
 
 use crate::discovery::{ANSWER_WAIT, Discovery};
 use crate::leaders::LEADER_SILENCE;
@@ -23,12 +24,12 @@ pub enum RecoveryBlocker {
     /// That node answers, and this one does not vote: it was restored from a snapshot, or was still joining. The other node votes, or has
     /// joined since. It still has its disk, with no less data than this one.
     Survivor(NodeId),
-    /// This node has a recovery grant, but that voter, which was absent when the grant was given, is back. It may have found other voters
-    /// that this node cannot reach.
+    /// This node has a mandate, but that voter, which was absent when the mandate was signed, is back. It may have
+    /// found other voters that this node cannot reach.
     Back(NodeId),
     /// That node has log entries that this node lacks. They would be lost.
     Longer(NodeId),
-    /// That node has a recovery grant for the generation that this node would begin, or for a later one.
+    /// That node has a mandate for the generation that this node would begin, or for a later one.
     Granted(NodeId),
     /// That node reports a later generation.
     Later(NodeId),
@@ -88,7 +89,7 @@ struct Asking<'a> {
     /// The end of its log, if it would continue with that.
     end: Option<LogPlace>,
     roster: &'a MemberList,
-    /// The recovery grant that it has carried out. Since then it votes alone.
+    /// The mandate that it has carried out. Since then it votes alone.
     alone: Option<&'a RecoveryGrant>,
     /// Members that would continue with it.
     stay: &'a BTreeSet<NodeId>,
@@ -273,7 +274,7 @@ fn judge_beside(asking: &Asking<'_>, said: &[Said]) -> Option<RecoveryBlocker> {
     said.iter().find(|said| said.length > length).map(|said| RecoveryBlocker::Ahead(said.from.claims))
 }
 
-/// The end of the survivor's log. `None` if the grant is for a snapshot.
+/// The end of the survivor's log. `None` if the mandate is for a snapshot.
 fn ended(mandate: &RecoveryGrant) -> Option<LogPlace> {
     match mandate.ground {
         Ground::Survivor(end) => Some(end),
@@ -449,7 +450,7 @@ mod tests {
     fn who_comes_back_with_more_keeps_the_survivor_from_going_on() {
         assert_eq!(kept(true, &[says(2, 11)]), Some(RecoveryBlocker::Longer(NodeId(2))));
         let stranger = Said { from: PeerCertificate { key: VerifyingKey([9; 32]), claims: NodeId(2) }, ..says(2, 11) };
-        assert_eq!(kept(true, &[stranger]), None, "whoever that is, it is not that node");
+        assert_eq!(kept(true, &[stranger]), None, "its key is not the member's");
         let newcomer = Said { length: 5, ..says(5, 12) };
         assert_eq!(kept(true, &[newcomer]), None, "a survivor hears of it by the chain, and follows");
     }
@@ -458,7 +459,7 @@ mod tests {
     fn who_has_nothing_but_a_snapshot_gives_way_to_any_voter() {
         for mandated in [false, true] {
             assert_eq!(keeps(4, mandated, &[]), None);
-            assert_eq!(keeps(4, mandated, &[says(5, 10)]), None, "nobody of that cluster");
+            assert_eq!(keeps(4, mandated, &[says(5, 10)]), None, "node 5 is not a member");
             assert_eq!(keeps(4, mandated, &[says(3, 1)]), Some(RecoveryBlocker::Survivor(NodeId(3))));
             assert_eq!(keeps(4, mandated, &[says(3, 1), says(2, 1)]), Some(RecoveryBlocker::Voters));
             let joined_since = Said { length: 5, ..says(5, 12) };
@@ -475,7 +476,7 @@ mod tests {
         let asking =
             Asking { node, own, generation: 1, length: 4, end: None, roster: &roster, alone: None, stay: &stay };
         assert_eq!(judge(&asking, vec![says(4, 10)]), Some(RecoveryBlocker::Survivor(NodeId(4))));
-        assert_eq!(judge(&asking, vec![says(5, 10)]), None, "nobody of that cluster");
+        assert_eq!(judge(&asking, vec![says(5, 10)]), None, "node 5 is not a member");
     }
 
     #[test]

@@ -140,6 +140,6 @@ mod tests {
         assert_eq!(StateCopy::current(&disk), Ok(new));
         assert_eq!((read(old, &disk), read(new, &disk)), (None, Some(b"new".to_vec())));
         assert_eq!((old.is_empty(&disk), new.is_empty(&disk)), (Ok(true), Ok(false)));
-        assert!(disk.read(Space::Log, b"key").unwrap().is_some(), "all else is in no bank");
+        assert!(disk.read(Space::Log, b"key").unwrap().is_some(), "other spaces belong to neither copy");
     }
 }

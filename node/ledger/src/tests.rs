@@ -257,7 +257,7 @@ fn what_old_keys_open_leaves_the_log_after_a_header_and_once() {
         assert!(purged >= founding, "{purged} before {founding}");
         let ledger = rig.restart(ledger).await;
         goes_on(&ledger, 20).await;
-        assert_eq!(ledger.metrics().purged_index, purged, "no other header has come");
+        assert_eq!(ledger.metrics().purged_index, purged, "there was no further config");
         assert_eq!(rig.fatal(), []);
     });
 }
@@ -368,7 +368,7 @@ fn the_log_is_let_go_of_by_entries_or_by_bytes_whichever_comes_first() {
         assert!((10..=17).contains(&by_entries), "{by_entries}");
         let by_bytes = kept_of_sixty(Timings { log_entries_kept: 1_000, log_bytes_kept: 2_000, ..timings }).await;
         assert!((2..=20).contains(&by_bytes), "{by_bytes}");
-        assert!(kept_of_sixty(Timings::default()).await > 60, "nothing is let go of without need");
+        assert!(kept_of_sixty(Timings::default()).await > 60, "nothing is purged below the bounds");
     });
 }
 
@@ -383,7 +383,7 @@ fn a_log_with_a_hole_or_an_entry_in_another_place_is_not_opened() {
         ledger.shutdown().await;
         let entries = || rig.disk.scan(Space::Log, &[], None, 100).unwrap();
         let (held, place) = (entries(), |index: usize| (Space::Log, entries()[index].0.clone()));
-        assert!(held.len() > 5, "the founding, a blank one, and five batches");
+        assert!(held.len() > 5, "the first membership, a blank entry, and five batches");
         for index in 1..held.len() - 1 {
             let at = place(index);
             let gone = rig.disk.pairs.lock().0.remove(&at).unwrap();

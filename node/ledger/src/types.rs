@@ -86,7 +86,7 @@ pub struct Env {
 
 /// Receives events in log order, before waiting callers are woken. The methods must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// These records were put or deleted: sorted, without duplicates. A view of this revision is already available.
+    /// These records were put or deleted: sorted, without duplicates. A view at this position is already available.
     fn applied(&self, changed: &[RecordKey], revision: &Revision);
 
     /// A snapshot was installed: any record may have changed.
@@ -105,7 +105,7 @@ pub trait TxnSigner: Send + Sync + 'static {
 /// How much of the log a node has applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Revision {
-    /// Sequence number of the last accepted transaction.
+    /// Number of the last accepted transaction.
     pub sequence: Version,
     /// Log index of the last applied entry.
     pub index: u64,
@@ -113,8 +113,9 @@ pub struct Revision {
     pub txn_count: u64,
     /// Cluster time. A new transaction states the time at which it was decided.
     pub cluster_time: UnixMs,
-    /// From `Ledger::read_index`: when its round began, by `Clock::awake_and_asleep`. From `Ledger::revision`: the value of
-    /// `Ledger::confirmed_at`, or zero before the first confirmed round. Otherwise zero, which says nothing about freshness.
+    /// From `Ledger::read_index`: when its round began, by `Clock::boottime`. From `Ledger::applied_position`: the
+    /// value of `Ledger::last_confirmed_round_start`, or zero before the first confirmed round. Otherwise zero, which
+    /// says nothing about freshness.
     pub started_at: Duration,
 }
 
@@ -324,7 +325,7 @@ pub enum Fatal {
     Abandoned,
     /// The newest member list says that this node is retired.
     Retired,
-    /// Custodians have given two nodes a recovery grant for the same generation. An operator must choose the cluster to keep.
+    /// Custodians have given two nodes a mandate for the same generation. An operator must choose the cluster to keep.
     Torn {
         /// The generation that was begun twice.
         generation: u64,
@@ -336,7 +337,7 @@ pub enum Fatal {
     },
     /// This node only rehearses a restore, but has reached the original cluster.
     Rehearsal,
-    /// The custodians have given this node a recovery grant. The next start carries it out.
+    /// The custodians have given this node a mandate. The next start carries it out.
     Mandated,
 }
 

@@ -1,9 +1,10 @@
-//! Durable watermarks, in a small file of their own: how far log and vote are durable. A watermark is written after them, so it never claims
-//! more than there is. That of a vote is durable before any other node learns of the vote, and that of a truncation before the log is
-//! truncated. That of an append follows within [`MARK_MS_MAX`], and no append waits for it.
+//! Durable watermarks, in a small file of their own: how far log and vote are durable. A watermark is written after
+//! them, so it never claims more than there is. A vote's watermark is durable before any other node learns of the vote.
+//! A truncation's watermark is durable before the log is truncated. An append's watermark follows within
+//! [`MARK_MS_MAX`], and no append waits for it.
 //!
-//! Only one watermark at a time is written and synced. So a crash can damage only the last one: if another one cannot be read, the file is
-//! damaged.
+//! Only one watermark at a time is written and synced. So a crash can damage only the last one: if another one cannot
+//! be read, the file is damaged.
 
 use crate::rolled_back::{log_lost, vote_lost};
 use crate::{Forgotten, RolledBack, StartFailed};
@@ -110,7 +111,8 @@ impl WatermarkWriter {
         self.settle(&mut book).await
     }
 
-    /// Writes how far log and vote are durable. Calls `reach` when it is this watermark's turn. Returns when the watermark is durable.
+    /// Writes how far log and vote are durable. Calls `progress` when it is this watermark's turn. Returns when the
+    /// watermark is durable.
     pub async fn record(&self, need: Need, reach: impl FnOnce() -> Reach + Send) -> Result<(), DiskFailed> {
         let mut book = self.book.lock().await;
         let Some(mark) = book.mark else { return Ok(()) };

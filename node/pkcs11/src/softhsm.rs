@@ -20,7 +20,7 @@ pub fn entropy() -> Arc<dyn Entropy> {
 }
 
 pub fn module() -> PathBuf {
-    std::env::var(MODULE).expect("told by `tells`").into()
+    std::env::var(MODULE).expect("set by `run_child_test`").into()
 }
 
 pub fn settings(pin: &'static str) -> Settings {
@@ -59,7 +59,7 @@ pub fn tells_at(story: &str, device: Option<&str>) {
 }
 
 pub fn tokens() -> PathBuf {
-    Path::new(&std::env::var(FOLDER).expect("told by `tells`")).join("tokens")
+    Path::new(&std::env::var(FOLDER).expect("set by `run_child_test`")).join("tokens")
 }
 
 pub fn waits<T>(future: impl Future<Output = T>) -> T {

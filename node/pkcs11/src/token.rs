@@ -70,7 +70,8 @@ impl Library {
         Ok(Library(Pkcs11::new(file)?))
     }
 
-    /// Initializes the module, and checks whether a login is safe. `early`: the process has just started.
+    /// Initializes the module, and checks whether a login is safe. `just_started` is true shortly after the start of
+    /// the process.
     pub fn begin(&self, settings: &Settings, early: bool) -> Done<()> {
         match self.0.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
             Ok(()) | Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => {}

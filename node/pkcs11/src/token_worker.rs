@@ -1,6 +1,6 @@
 //! Makes all calls to the PKCS #11 module. Keeps a session while it works, and opens another one when it fails. Never
 //! repeats a wrong PIN, because a token locks itself after a few of them.
-#![allow(clippy::disallowed_methods, reason = "a PKCS #11 module lives in the real world alone")]
+#![allow(clippy::disallowed_methods, reason = "a PKCS #11 module is never used in the simulator")]
 
 use crate::Settings;
 use crate::token::{Library, REFUSED, Session, SessionFailed};

@@ -28,7 +28,7 @@ impl Rocks {
     /// fails too.
     ///
     /// # Errors
-    /// `Held` if another process uses the folder; `Damaged` if the write-ahead log is damaged anywhere but at its torn
+    /// `InUse` if another process uses the folder; `Damaged` if the write-ahead log is damaged anywhere but at its torn
     /// end.
     pub fn open(path: &Path, fatal: FatalHook) -> Result<Rocks, OpenFailed> {
         let folder = Folder::take(path)?;

@@ -41,7 +41,7 @@ impl Reading for Pinned {
 #[allow(unsafe_code, reason = "a snapshot borrows its database; safe Rust cannot say that both live in one value")]
 fn kept(tables: &Arc<Tables>) -> &'static DB {
     let db: *const DB = tables.db();
-    // SAFETY: the database does not move, because it is behind the Arc. `Pinned` holds that Arc, and drops the snapshot,
-    // the only holder of this reference, before it. The reference never leaves `Pinned`.
+    // SAFETY: the database does not move, because it is behind the Arc. `RocksView` holds that Arc, and drops the
+    // snapshot, the only holder of this reference, before it. The reference never leaves `RocksView`.
     unsafe { &*db }
 }

@@ -252,7 +252,7 @@ fn child_folder() -> PathBuf {
 }
 
 #[tokio::test]
-#[ignore = "the child of what_was_acknowledged_survives_a_kill"]
+#[ignore = "the child of acknowledged_writes_survive_a_kill"]
 async fn child_writes_until_it_is_killed() {
     let disk = open(&child_folder());
     for n in 0..500 {

@@ -65,8 +65,8 @@ async fn join(membership: Arc<Membership>) {
     }
 }
 
-/// Puts new shares into use: at once if this node recorded the last consent or leads; otherwise if they still wait at the next check,
-/// because the leader may be sealed.
+/// Activates new shares that all holders have accepted. A node does so at once if it recorded the last consent or is
+/// the leader. Other nodes do so if the shares are still pending at the next check, because the leader may be sealed.
 async fn finish_resharing(unsealer: Weak<Unsealer>) {
     let Some(agreed) = unsealer.upgrade().map(|unsealer| unsealer.agreed.clone()) else { return };
     let mut waited = false;
@@ -130,7 +130,7 @@ async fn store_last_use(service: Weak<Service>) {
 }
 
 impl Service {
-    /// True if more may wait.
+    /// Stores one batch of key uses. Returns true if more uses may be pending.
     async fn store_some_uses(&self) -> Result<bool, Error> {
         let (uses, txn) = {
             let (opened, view) = (self.seal.opened()?, self.ledger.view());
@@ -216,7 +216,8 @@ async fn report_health(service: Weak<Service>, health: Health) {
     }
 }
 
-/// Closes the records that a crash left open, at the first opening after the start. This process closes its own.
+/// Completes the audit records that a crash left without an outcome, when the node first opens after its start. The
+/// running process completes its own records.
 async fn close_left_open(audit: Weak<AuditManager>) {
     let Some((mut open, mut usable)) =
         audit.upgrade().map(|a| (a.service.seal.follow(), a.service.audit_log.follow_usable()))

@@ -14,7 +14,7 @@ pub const TARGETS: &[Target] = &[("requests", words), ("items", many), ("seal-fr
 const KEY: &str = "tenants/acme/keys/backup";
 const WHO: &str = "spiffe://acme.example/claviger/service/app";
 
-/// First inputs that are not among the format vectors.
+/// Seed inputs, in addition to the test vectors of the formats.
 pub fn seeds() -> Vec<Vec<u8>> {
     let context = vec![v1::ContextPair { name: "purpose".into(), value: "backup".into() }];
     let read = Some(v1::ReadOptions { min_revision: 7, allow_stale_ms: 0 });

@@ -1,5 +1,5 @@
-//! Walks over all keys and destroyed objects, and rotates and destroys what is due. Every open node does so: the leader may be sealed, and of equal changes
-//! only one is accepted.
+//! Scans all keys and destroyed objects, and rotates or destroys those that are due. Every open node does this, because
+//! the leader may be sealed. If several nodes propose the same change, only one proposal is accepted.
 
 use crate::service::{ReadOptions, Service};
 use claviger_core::audit::{AuditRecord, subject};
@@ -18,13 +18,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const WALK_EVERY: Duration = Duration::from_secs(3_600);
-/// While the node is sealed or has no majority, it tries this often.
+/// Time between attempts while the node is sealed or has no majority.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// Reading so many keys takes about as long as one call.
 const KEYS_AT_ONCE: usize = 128;
 const STEP_EVERY: Duration = Duration::from_millis(20);
 
-/// Ends when the node is dropped.
+/// Scans the keys periodically, until the node is dropped.
 pub(crate) async fn run(service: Weak<Service>) {
     let Some(longest) = service.upgrade().map(|service| service.config.period_min) else { return };
     let (mut pause, mut was_open) = (AGAIN_AFTER, false);
@@ -42,10 +42,10 @@ pub(crate) async fn run(service: Weak<Service>) {
 
 struct Walk<'a> {
     service: &'a Arc<Service>,
-    /// False in the first walk after the node was opened. People get an hour to restore what became due while they could not, or
-    /// what is due again in a restored snapshot.
+    /// False in the first scan after the node was opened. Operators then have an hour to restore versions that became
+    /// due while they could not act, or that are due again in a restored snapshot.
     destroys: bool,
-    /// Asked for once, because a voter that is down makes each question take a second.
+    /// The voters' clocks. Fetched once per scan, because each fetch takes a second if a voter is down.
     clocks: Option<VoterClocks>,
 }
 
@@ -132,7 +132,8 @@ impl Walk<'_> {
         })
     }
 
-    /// Why nothing may be destroyed now, if so. Ask after the voters: a leap before their answers is seen then.
+    /// When destruction will happen, as text for the log, if it must wait now. Call this after fetching the voters'
+    /// clocks, so that it sees a leap that happened before they answered.
     fn delay(&self) -> Option<&'static str> {
         // A node that has started since the leap has not seen it.
         let leapt =
@@ -143,7 +144,8 @@ impl Walk<'_> {
         (!self.destroys).then_some("within an hour")
     }
 
-    /// Destroys first, which makes room for a new version. False if the key is not rotated.
+    /// Destroys the key's due versions first, which makes room for a new version, and then rotates the key if that is
+    /// due. Returns true if the key was rotated.
     async fn serve(&mut self, key: &KeyRecord) -> Result<bool, Error> {
         let (mut clocks, service) = (self.clocks().await?, self.service);
         for version in key.due_for_destruction(clocks.earliest.min(self.now())).map(|version| version.number) {
@@ -188,13 +190,14 @@ fn ignores_leaps() -> bool {
 enum Due<'a> {
     Rotation(&'a KeyRecord),
     Rescheduling(&'a KeyRecord),
-    /// Of this version.
+    /// Destroys the version with this number.
     Destruction(&'a KeyRecord, u32),
-    /// The material of this destroyed object.
+    /// Deletes the material of this destroyed object.
     Object(&'a ObjectPath),
 }
 
-/// Its audit record is that of the same call, without a caller. There is none if another node was faster.
+/// Commits a scheduled change. It is audited like the equivalent API call, but without a caller. No audit record is
+/// written if another node made the change first.
 async fn carry_out(service: &Arc<Service>, due: Due<'_>, clocks: VoterClocks) -> Result<(), Error> {
     if service.audit_log.failed() {
         return Err(UnavailableReason::AuditLogFull.into());

@@ -84,7 +84,7 @@ pub struct NodeConfig {
     pub timings: Timings,
     /// True if the audit log is synced before every answer, rather than within 100 ms.
     pub strict_audit: bool,
-    /// How long audit records are kept, at least; none for ever.
+    /// The minimum time for which audit records are kept. `None` keeps them for ever.
     pub audit_kept: Option<Duration>,
     /// True if gRPC reflection is served.
     pub reflection: bool,
@@ -100,7 +100,8 @@ pub struct NodeConfig {
     pub leader_wait: Duration,
     /// The feature level that this node reports to support: [`FeatureLevel::SUPPORTED`], or less in tests of an upgrade.
     pub feature_level: FeatureLevel,
-    /// The shortest rotation period and wait for destruction: [`NodeConfig::PERIOD_MIN`], or less to try them.
+    /// The shortest rotation period and destruction delay that the node accepts: [`NodeConfig::PERIOD_MIN`], or less
+    /// for tests and trials.
     pub period_min: Duration,
     /// For a node that belongs to no cluster yet.
     pub ticket: Option<Ticket>,
@@ -110,7 +111,8 @@ impl NodeConfig {
     pub const PERIOD_MIN: Duration = Duration::from_secs(86_400);
     /// The default of [`NodeConfig::request_wait`].
     pub const REQUEST_WAIT: Duration = Duration::from_secs(30);
-    /// The default of [`NodeConfig::leader_wait`]: several elections, and less than callers have time for.
+    /// The default of [`NodeConfig::leader_wait`]: long enough for several elections, and shorter than callers'
+    /// timeouts.
     pub const LEADER_WAIT: Duration = Duration::from_secs(3);
 }
 
@@ -180,7 +182,7 @@ impl Node {
         )
         .await
         .map_err(StartFailed::Ledger)?;
-        // Before the audit log, which another key would report as damaged.
+        // Check this before opening the audit log: with a different key, the log would be reported as damaged.
         if ledger
             .roster()
             .is_some_and(|roster| roster.member(config.node).is_some_and(|own| own.key != config.identity.public()))
@@ -188,8 +190,8 @@ impl Node {
             ledger.shutdown().await;
             return Err(StartFailed::OtherKey);
         }
-        // After the ledger, which checks that the data folder belongs to this node: the audit log of another node must not be changed, nor
-        // reported as broken.
+        // Open the audit log after the ledger has checked that the data folder belongs to this node: the audit log of
+        // another node must not be changed, nor reported as broken.
         let audit_log = match AuditLog::open(&env, config.node, &config.identity) {
             Ok(audit_log) => audit_log,
             Err(why) => {

@@ -79,7 +79,8 @@ impl Opened {
         })
     }
 
-    /// The same for temporary use, before this node serves requests.
+    /// Decrypts the records at `view` with `root` for temporary use, before this node serves requests. Runs the
+    /// known-answer tests first.
     pub(crate) fn look(root: Root, view: &LedgerView) -> Result<Opened, Error> {
         known_answers()?;
         Opened::read(root, view, Arc::new(Parting { _open_as_long_as_held: watch::channel(()).0 }))
@@ -143,7 +144,8 @@ pub struct Seal {
 #[derive(Default)]
 struct Held {
     opened: Option<Arc<Opened>>,
-    /// Of the newest opening. Kept after sealing, because several tasks may wait for the same wipe.
+    /// Closes when the keys of the most recent opening are wiped. Kept after sealing, because several tasks may wait
+    /// for the same wipe.
     wiped: Option<watch::Receiver<()>>,
     /// Candidates for the next root key, by sending node, so that no node can displace those of others.
     next: BTreeMap<NodeId, Vec<Root>>,
@@ -264,7 +266,7 @@ impl Seal {
         Ok(rotated)
     }
 
-    /// Checks again for a seal-all: one that was applied while the node opened had nothing to seal.
+    /// Seals the node again if a seal-all was applied while it opened: that seal-all found no keys to wipe.
     fn unless_sealed_meanwhile(&self) -> Result<(), Error> {
         let epoch = self.ledger.view().head().map_or(0, |link| link.header.seal_epoch);
         if self.older_than(epoch) {
@@ -274,13 +276,14 @@ impl Seal {
         Ok(())
     }
 
-    /// Refuses requests from now on. [`Shutting::drained`] completes when the keys are wiped.
+    /// Seals the node: it refuses requests from now on. [`SealInProgress::wait_until_wiped`] completes when the keys
+    /// are wiped.
     pub fn shut(&self) -> Shutting {
         self.shut_as(false)
     }
 
-    /// The same, because this node lacks the next root key. It can still prove that it had the last one, for as long as peers would send
-    /// the next.
+    /// Seals the node because it lacks the next root key. The node keeps its proof for the last root key for as long as
+    /// peers keep trying to send the next one.
     pub fn shut_unwanted(&self) -> Shutting {
         let shutting = self.shut_as(true);
         let missed = |held: &Held| held.missed.as_ref().map(|(holding, _)| holding.number());

@@ -1,4 +1,5 @@
-//! How other protocols than our own gRPC call the service. They translate; it authorises, acts and records as for every caller.
+//! The entry point for protocols other than our own gRPC. They only translate; the service authorizes, acts and audits
+//! as for every caller.
 
 use crate::api::Connection;
 use crate::service::{RequestContext, Service};
@@ -58,7 +59,7 @@ pub struct CallFailed {
 }
 
 impl CallFailed {
-    /// For the caller. It names the key, and repeats nothing else that the caller sent.
+    /// The message for the caller. It names the key, and repeats nothing else that the caller sent.
     pub fn message(&self) -> String {
         self.words.clone().unwrap_or_else(|| self.error.to_string())
     }

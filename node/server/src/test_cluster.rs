@@ -329,7 +329,8 @@ impl TestCluster {
         self.offer_that(node, custodian, false)
     }
 
-    /// The same; `stays`: the share may not be passed on to another ceremony.
+    /// A custodian's offer for the ceremony that `node` hosts. If `stays` is true, the share may not be passed on to
+    /// another ceremony.
     pub(crate) fn offer_that(&self, node: &Node, custodian: usize, stays: bool) -> Offer {
         let (who, share) = (&self.custodians[custodian], &self.shares[custodian]);
         let key = node.unsealer().ceremony.lock().as_ref().unwrap().signed().key.clone();

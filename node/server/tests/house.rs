@@ -23,7 +23,8 @@ fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Lines of code with `word`, except in files whose path begins with an entry of `may`.
+/// The `path:line` of each line of code that contains `pattern`, except in files whose path begins with an entry of
+/// `allowed`.
 fn strays(folders: &[&str], word: &str, may: &[&str]) -> Vec<String> {
     let files = folders.iter().flat_map(|folder| sources(folder));
     let foreign = files.filter(|(path, _)| !may.iter().any(|place| path.starts_with(place)));
@@ -66,7 +67,7 @@ fn secrets_come_out_in_few_places() {
         // The PIN of an HSM, compared with one that was refused.
         "node/daemon/src/pin.rs",
         "node/daemon/src/dev.rs",
-        "node/server/tests/house.rs",
+        "node/server/tests/architecture.rs",
     ];
     assert_eq!(strays(&["node"], ".expose", &may), Vec::<String>::new());
 }
@@ -86,7 +87,7 @@ fn few_rooms_speak_grpc() {
         "node/server/src/node.rs",
         "node/daemon/",
         "node/google/",
-        "node/server/tests/house.rs",
+        "node/server/tests/architecture.rs",
     ];
     assert_eq!(strays(&["node"], "tonic::", &may), Vec::<String>::new());
 }
@@ -98,7 +99,7 @@ fn only_the_ledger_names_openraft() {
         strays(
             &["node", "client"],
             "openraft",
-            &["node/ledger/", "node/daemon/src/logs.rs", "node/server/tests/house.rs"]
+            &["node/ledger/", "node/daemon/src/logs.rs", "node/server/tests/architecture.rs"]
         ),
         Vec::<String>::new()
     );

@@ -141,7 +141,7 @@ fn encrypted(Encrypted { ciphertext, version }: Encrypted, fields: &mut Fields) 
     if fields.number("key_version")?.is_some_and(|asked| asked != 0 && asked != version) {
         return Err(BadField("key_version", "must be the newest version, or left out: older ones only decrypt").into());
     }
-    // `decrypt` could not read what an RSA key has made.
+    // `decrypt` could not read the ciphertext of an RSA key.
     Ciphertext::parse(&ciphertext).map_err(|_| BadField("the key", "must be an AES key"))?;
     Ok(json!({ "ciphertext": format!("vault:v{version}:{}", BASE64.encode(&ciphertext)), "key_version": version }))
 }

@@ -88,7 +88,7 @@ impl Fields {
         })
     }
 
-    /// Refuses fields that ask for something. Clients also send them as false, 0 or empty.
+    /// Refuses these unsupported fields, unless they are false, 0 or empty: clients also send them like that.
     pub fn refuse(&mut self, names: &[&'static str]) -> Parsed<()> {
         let is_off = |text: &str| parse_bool(text).filter(|is_on| !is_on);
         names.iter().try_for_each(|name| self.scalar(name, "is not supported", is_off).map(drop))
@@ -145,7 +145,7 @@ pub fn base64(name: &'static str, text: &str, bytes_max: usize) -> Parsed<Vec<u8
     if bytes.len() <= bytes_max { Ok(bytes) } else { Err(too_long) }
 }
 
-/// Before the parser takes any memory: each value costs it 32 bytes or more.
+/// Checks depth and number of values before the parser allocates: each value costs it 32 bytes or more.
 fn check_bounds(body: &[u8]) -> Parsed<()> {
     let (mut bytes, mut in_text, mut depth, mut values) = (body.iter(), false, 0_usize, 0);
     while let Some(byte) = bytes.next() {

@@ -1,4 +1,4 @@
-//! What must hold for every request body.
+//! Fuzz target: checks that every request body must pass.
 
 use crate::crypto::{decrypt_request, encrypt_request};
 use crate::fields::{Fields, ignored};

@@ -1,5 +1,5 @@
-//! What clients ask before they use a key: health, seal status, mounts, and a token. The certificate names the caller, so the token is a
-//! fixed word that proves nothing.
+//! The routes that clients call before they use a key: health, seal status, mounts, and a token. The certificate names
+//! the caller, so the token is a fixed string that proves nothing.
 
 use crate::PAGES_MAX;
 use crate::fields::Fields;

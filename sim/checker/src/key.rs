@@ -1,30 +1,30 @@
-//! One key as the object of a history: what can be asked of its metadata, and when an answer fits.
+//! The sequential model of a key's metadata: its operations, and the results that each state allows.
 
 use crate::Step;
 
-/// A key that exists, as far as its metadata go here.
+/// The metadata of an existing key, as far as the model tracks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyFacts {
-    /// Whether it works.
+    /// Whether the key is enabled.
     pub enabled: bool,
-    /// The version that encrypts, from 1. 24 bits count.
+    /// The version that encrypts, from 1. Only the low 24 bits are used.
     pub primary: u32,
-    /// What its one label says. 24 bits count.
+    /// The value of its only label. Only the low 24 bits are used.
     pub label: u32,
 }
 
-/// A change that was asked for.
+/// A requested change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyChange {
-    /// Make it, with that label.
+    /// Creates the key with this label.
     Create(u32),
-    /// Add a version, if it works.
+    /// Adds a version, if the key is enabled.
     Rotate,
-    /// Stop it.
+    /// Disables the key.
     Disable,
-    /// Let it work again.
+    /// Enables the key.
     Enable,
-    /// Replace the label.
+    /// Replaces the label.
     Relabel(u32),
 }
 
@@ -42,17 +42,18 @@ pub enum KeyRefusal {
 /// A call about a key, with its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyOp {
-    /// The change was made, and left the key like this.
+    /// The change succeeded, and returned this metadata.
     Changed(KeyChange, KeyFacts),
-    /// The change was asked for, and nobody knows whether it happened, or yet will. Where it cannot, it does nothing.
+    /// The outcome of the change is unknown: it may have happened, or may still happen. In a state that would refuse
+    /// it, it does nothing.
     Unknown(KeyChange),
     /// It was refused.
     Refused(KeyRefusal),
-    /// The key was read, and is like this.
+    /// A read returned this metadata.
     Saw(KeyFacts),
-    /// That version encrypted.
+    /// An encryption succeeded with this version.
     Encrypted(u32),
-    /// Some version decrypted.
+    /// A decryption succeeded.
     Decrypted,
 }
 
@@ -69,7 +70,7 @@ impl KeyFacts {
 }
 
 impl KeyChange {
-    /// The key as the change leaves it; none when it would be refused.
+    /// The key after this change. None if the change would be refused.
     pub(crate) fn of(self, key: Option<KeyFacts>) -> Option<KeyFacts> {
         match (self, key) {
             (KeyChange::Create(label), None) => Some(KeyFacts { enabled: true, primary: 1, label }),
@@ -111,7 +112,7 @@ mod tests {
 
     const NEW: KeyFacts = KeyFacts { enabled: true, primary: 1, label: 9 };
 
-    /// One after the other, each answered before the next is asked; `None` for one that never was.
+    /// Checks calls that do not overlap. A call with `false` never completes.
     fn one_by_one(ops: &[(KeyOp, bool)]) -> Verdict {
         let call = |(n, (op, answered)): (u64, &(KeyOp, bool))| Call {
             key: 1,

@@ -1,8 +1,8 @@
-//! claviger-checker: is a history of calls what one object per key, a register say, could have answered?
+//! claviger-checker: checks whether a history of calls is linearizable, with one object per key, such as a register.
 //!
-//! Wing and Gong's search with Lowe's memory (Lowe, "Testing for linearizability", 2017), one key at a time, which is
-//! sound because linearizability is local (Herlihy and Wing, 1990). An operation whose outcome nobody knows stays open:
-//! it may take effect at any time after it began, or never. Of nobody's dependencies.
+//! Wing and Gong's search with Lowe's memoization (Lowe, "Testing for linearizability", 2017). It checks one key at a
+//! time, which is sound because linearizability is local (Herlihy and Wing, 1990). A call with an unknown outcome stays
+//! open: it may take effect at any time after it began, or never. This crate has no dependencies.
 
 mod key;
 mod list;
@@ -12,26 +12,26 @@ pub use key::{KeyChange, KeyFacts, KeyOp, KeyRefusal};
 use list::Events;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A call together with its answer, as a step of the object that it was asked of. 0 is the object before the first step.
+/// An operation with its result, as a step of the sequential model. The initial state is 0.
 pub trait Step: Copy {
-    /// The object's state afterwards; none when it could not have given that answer.
+    /// The state after this operation. None if the model cannot give this result in `state`.
     fn step(self, state: u64) -> Option<u64>;
 }
 
-/// What was done to a register, and what was answered. 0 is what it holds before anybody wrote.
+/// An operation on a register, with its result. The initial value is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// It held this.
+    /// A read that returned this value.
     Read(u64),
-    /// It was made to hold this.
+    /// A write of this value.
     Write(u64),
-    /// It was made to hold `new` if it held `expected`.
+    /// Compare-and-swap: writes `new` if the value is `expected`.
     Cas {
-        /// What it had to hold.
+        /// The value to compare with.
         expected: u64,
-        /// What it was to hold then.
+        /// The value to write.
         new: u64,
-        /// Whether it did; none when nobody knows.
+        /// Whether it swapped. None if the outcome is unknown.
         took: Option<bool>,
     },
 }
@@ -48,30 +48,30 @@ impl Step for Op {
     }
 }
 
-/// One operation, from outside. Times are of one clock, all different.
+/// One operation as its client saw it. All times come from one clock, and are distinct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call<O = Op> {
-    /// Which object.
+    /// The key of the object.
     pub key: u64,
-    /// When it was asked for.
+    /// When it was invoked.
     pub began: u64,
-    /// When it was answered; none when nobody knows what became of it.
+    /// When it completed. None if the outcome is unknown.
     pub ended: Option<u64>,
-    /// What it did.
+    /// The operation and its result.
     pub op: O,
 }
 
-/// What a check found.
+/// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// One object per key could have said all this.
+    /// The history of every key is linearizable.
     Linearizable,
-    /// No object could have said this of that key.
+    /// The history of this key is not linearizable.
     Violated {
         /// Which object.
         key: u64,
     },
-    /// The search took more steps than it was given.
+    /// The search for this key reached its step limit.
     GaveUp {
         /// Which object.
         key: u64,
@@ -88,8 +88,7 @@ pub fn check<O: Step>(history: &[Call<O>], steps_max: u64) -> Verdict {
     verdicts.into_iter().find(|v| *v != Verdict::Linearizable).unwrap_or(Verdict::Linearizable)
 }
 
-/// The search over one key: which calls have taken effect, in which order, and what state the
-/// object is in.
+/// The search over one key: the calls that are linearized so far, their order, and the resulting state.
 struct Search<'a, O> {
     calls: &'a [Call<O>],
     events: Events,
@@ -97,7 +96,7 @@ struct Search<'a, O> {
     state: u64,
     /// Calls that took effect, each with the state before it.
     path: Vec<(usize, u64)>,
-    /// Sets of done calls, with the state, from which no way leads to the end.
+    /// The sets of linearized calls, each with its state, that the search has already visited.
     seen: BTreeSet<(Vec<u64>, u64)>,
 }
 
@@ -114,7 +113,7 @@ impl<'a, O: Step> Search<'a, O> {
             at = match self.events.call_of(event) {
                 Some(call) if self.take(call) => self.events.first(),
                 Some(_) => self.events.after(event),
-                // A call that was answered must have taken effect by now; one that is open need not.
+                // A completed call must be linearized before its end. An open call need not be.
                 None if self.events.is_open(event) => return Verdict::Linearizable,
                 None => match self.back() {
                     Some(next) => next,
@@ -125,10 +124,10 @@ impl<'a, O: Step> Search<'a, O> {
         Verdict::GaveUp { key }
     }
 
-    /// Lets a call take effect, unless its answer does not fit or this point was reached before.
+    /// Linearizes a call next. False if its result does not fit, or if the search has been at this point before.
     fn take(&mut self, call: usize) -> bool {
         let Some(after) = self.calls[call].op.step(self.state) else { return false };
-        // An open call that changes nothing need not happen: it may do better later.
+        // Skip an open call that changes nothing here: it may still take effect later.
         if self.calls[call].ended.is_none() && after == self.state {
             return false;
         }
@@ -143,7 +142,8 @@ impl<'a, O: Step> Search<'a, O> {
         true
     }
 
-    /// Takes the last call back. What to look at next, inside; outside, none when there was no call left.
+    /// Undoes the last linearized call, and returns the event to try next. The outer None means that no call was left
+    /// to undo.
     fn back(&mut self) -> Option<Option<usize>> {
         let (call, before) = self.path.pop()?;
         self.state = before;

@@ -1,5 +1,5 @@
-//! The beginnings and ends of calls in order of time, as a linked list that a call can be lifted out of and put back
-//! into at once (Lowe, §4.1).
+//! The invocations and completions of calls in order of time, as a linked list. A call can be removed and put back in
+//! constant time (Lowe, §4.1).
 
 use crate::Call;
 
@@ -9,7 +9,7 @@ pub(crate) struct Events {
     previous: Vec<usize>,
     /// For each slot: the call that begins there, or none where one ends.
     begins: Vec<Option<usize>>,
-    /// Slots from here on are ends that nobody saw.
+    /// Slots from here on are the ends of open calls, which never completed.
     open_from: usize,
     /// For each call: where it begins and where it ends.
     places: Vec<(usize, usize)>,
@@ -52,7 +52,7 @@ impl Events {
         self.begins[slot]
     }
 
-    /// Whether `slot` is an end that nobody saw.
+    /// True if `slot` is the end of an open call.
     pub fn is_open(&self, slot: usize) -> bool {
         slot >= self.open_from
     }
@@ -67,7 +67,7 @@ impl Events {
         }
     }
 
-    /// Puts the call that was taken out last back in. What comes after its beginning.
+    /// Puts the call that was removed last back in. Returns the event after its invocation.
     pub fn unlift(&mut self, call: usize) -> Option<usize> {
         let (begin, end) = self.places[call];
         for slot in [end, begin] {

@@ -94,7 +94,7 @@ impl Dice {
         (self.0 >> 33) % below
     }
 
-    /// Calls of three clients on one register that mostly behaves: a quarter of the histories has a slip.
+    /// Calls of three clients on one register. A quarter of the histories may contain wrong reads.
     fn history(&mut self) -> Vec<Call> {
         let (mut state, slips) = (0, self.roll(4) == 0);
         self.calls(|dice| {
@@ -123,8 +123,8 @@ impl Dice {
         })
     }
 
-    /// What a key in that state answers to something; or something that it hardly would. And the call as it is when the
-    /// answer is lost, if it is a change.
+    /// A random operation with the result for `state`, or probably a wrong result if `wrong`. For a change, also
+    /// returns its form with an unknown outcome.
     fn key_op(&mut self, state: u64, wrong: bool) -> (KeyOp, Option<KeyOp>) {
         let some =
             KeyFacts { enabled: self.roll(2) == 0, primary: 1 + self.roll(3) as u32, label: self.roll(2) as u32 };
@@ -151,8 +151,8 @@ impl Dice {
         (made, Some(KeyOp::Unknown(change)))
     }
 
-    /// Up to fifteen calls that overlap. The second of what `make` gives, if any, is what the call is when its outcome is
-    /// not known, which is the lot of one in twelve.
+    /// Up to fifteen overlapping calls. One in twelve loses its response: it then becomes the second value of `make`,
+    /// if there is one.
     fn calls<O>(&mut self, mut make: impl FnMut(&mut Dice) -> (O, Option<O>)) -> Vec<Call<O>> {
         let (mut calls, mut time) = (Vec::new(), 0);
         let mut free_at = [0; 3];

@@ -1,23 +1,23 @@
-//! Inputs for parsers, made from good ones: seeds out of the format vectors, and a small mutator that needs nothing but a
-//! stable compiler. The targets themselves stand in the crates whose parsers they try, in `fuzz.rs`, and are run there by
-//! `cargo test`; `src/main.rs`, with libFuzzer, searches longer and with a sense of direction: `make fuzz`.
+//! Inputs for fuzzing parsers: seeds from the format vectors, and a small mutator that needs only a stable compiler.
+//! The targets are in `fuzz.rs` of the crates whose parsers they test, where `cargo test` runs them. `make fuzz` runs
+//! `src/main.rs` under libFuzzer, for a longer, coverage-guided search.
 //!
 //! Must not contain: knowledge of any format.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// A parser under test: its name, and what must hold for every input. It panics where that does not hold.
+/// A fuzz target: its name, and a function that panics if an input violates its property.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Longest input that is tried, in bytes.
 pub const INPUT_BYTES_MAX: usize = 1 << 16;
-/// Mutations laid over one another, at most.
+/// Most mutations that are applied to one input.
 const MUTATIONS_MAX: u64 = 4;
-/// Numbers at which formats change their mind.
+/// Boundary values for lengths and counts.
 const EDGES: [u64; 12] = [0, 1, 2, 0x7f, 0x80, 0xff, 0xffff, 0x0001_0000, 0x7fff_ffff, 0xffff_ffff, 1 << 62, u64::MAX];
 
-/// Everything in `docs/vectors/v1.json` that could be an input: every text; the bytes of every text that is in hexadecimal;
-/// and each of these with the next one behind it, as a signature stands behind what it signs.
+/// Seed inputs from `docs/vectors/v1.json`: every string, the bytes of every hexadecimal string, and each of those
+/// followed by the next one, as a signature follows the signed bytes.
 pub fn vectors() -> Vec<Vec<u8>> {
     let texts = || include_str!("../../../docs/vectors/v1.json").split('"').skip(1).step_by(2);
     let bytes: Vec<Vec<u8>> =
@@ -31,17 +31,17 @@ pub fn vectors() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Tries each target with every seed, and with `mutants` inputs made of them: the same ones at each run.
+/// Runs each target on every seed, and on `mutants` mutated inputs. The inputs are the same in every run.
 ///
 /// # Panics
-/// At the first input that a target panics at, with the input in hexadecimal.
+/// If a target panics. The message contains the input in hexadecimal.
 pub fn exercise(targets: &[Target], seeds: &[Vec<u8>], mutants: usize) {
     for (name, target) in targets {
         let mut dice = Dice(0x636c_6176_6967_6572);
         let made = (0..mutants).map(|_| mutant(seeds, &mut dice));
         for input in seeds.iter().cloned().chain(made) {
             let held = catch_unwind(AssertUnwindSafe(|| target(&input)));
-            assert!(held.is_ok(), "target {name} does not hold for the input {}", hex::encode(&input));
+            assert!(held.is_ok(), "target {name} panicked on the input {}", hex::encode(&input));
         }
     }
 }
@@ -57,7 +57,7 @@ impl Dice {
         z ^ z >> 31
     }
 
-    /// Less than `end`, which may be 0: then 0.
+    /// A number below `end`, or 0 if `end` is 0.
     fn below(&mut self, end: usize) -> usize {
         (self.roll() % (end as u64).max(1)) as usize
     }
@@ -90,7 +90,7 @@ fn flip(input: &mut [u8], dice: &mut Dice) {
     }
 }
 
-/// Puts a telling number where a length or a count may stand.
+/// Writes a boundary value at a position that may hold a length or a count.
 fn overwrite(input: &mut [u8], at: usize, dice: &mut Dice) {
     let number = EDGES[dice.below(EDGES.len())].to_be_bytes();
     let width = [1, 2, 4, 8][dice.below(4)];

@@ -14,7 +14,7 @@ static TARGET: OnceLock<fn(&[u8])> = OnceLock::new();
 
 fuzz_target!(
     init: begin(),
-    |input: &[u8]| TARGET.get().expect("begun first")(input)
+    |input: &[u8]| TARGET.get().expect("a target was selected")(input)
 );
 
 /// All targets, each with its crate's seeds.
@@ -30,7 +30,8 @@ fn all() -> [(&'static [Target], Vec<Vec<u8>>); 7] {
     ]
 }
 
-/// Without a name it lists them.
+/// Selects the target that `FUZZ_TARGET` names, and writes its seeds. Without a known name, lists all targets and
+/// exits.
 fn begin() {
     let wanted = env::var("FUZZ_TARGET").unwrap_or_default();
     let found = all().into_iter().find_map(|(targets, seeds)| {
@@ -38,7 +39,7 @@ fn begin() {
     });
     let Some((target, seeds)) = found else {
         let names: Vec<&str> = all().into_iter().flat_map(|(targets, _)| targets).map(|(name, _)| *name).collect();
-        writeln!(io::stdout(), "{}", names.join("\n")).expect("somebody reads the list");
+        writeln!(io::stdout(), "{}", names.join("\n")).expect("standard output is open");
         std::process::exit(if wanted.is_empty() { 0 } else { 2 });
     };
     if let Ok(folder) = env::var("FUZZ_SEEDS") {
@@ -46,5 +47,5 @@ fn begin() {
             fs::write(Path::new(&folder).join(format!("seed-{number}")), seed).expect("the folder can be written");
         }
     }
-    TARGET.set(target).expect("begun once");
+    TARGET.set(target).expect("the target is selected only once");
 }

@@ -1,5 +1,5 @@
-//! The door for streams of chunks: pieces go into the core service as a caller sends them, and each chunk is noted the
-//! moment that it is handed over.
+//! The API for chunk streams. It feeds the caller's pieces into the service, and timestamps each chunk when the node
+//! sends it.
 
 use super::{handed, paged};
 use crate::history::Moment;
@@ -19,92 +19,93 @@ use std::sync::Arc;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::task::JoinHandle;
 
-/// What a stream is about.
+/// The first message of a chunk stream.
 pub enum ChunkRequest {
-    /// To be sealed.
+    /// Starts an encryption.
     Seal(EncryptStreamRequest),
-    /// To be opened.
+    /// Starts a decryption.
     Open(DecryptStreamRequest),
 }
 
-/// An open stream, as its caller has it.
+/// The caller's end of an open chunk stream.
 pub struct ChunkLine {
-    /// What is sent. Dropped, it half-closes.
+    /// Sends input to the node. Dropping it half-closes the stream.
     pub pieces: UnboundedSender<Vec<u8>>,
-    /// What comes back.
+    /// Receives the node's output.
     pub heard: UnboundedReceiver<Heard>,
-    /// What the node does for it.
+    /// The task that serves the stream on the node.
     pub serving: JoinHandle<()>,
 }
 
 impl ChunkLine {
-    /// The connection breaks: the node drops what it is at.
+    /// Breaks the connection. The node drops the work in progress.
     pub fn break_off(&self) {
         self.serving.abort();
     }
 }
 
-/// What comes back.
+/// A message from the node on a chunk stream.
 pub enum Heard {
-    /// It was begun.
+    /// The node accepted the stream.
     Begun {
-        /// What stands before the chunks.
+        /// The header that precedes the chunks.
         header: Box<StreamHeader>,
-        /// The revision that the opening rests on.
+        /// The revision at which the stream was authorized.
         revision: u64,
     },
     /// A chunk.
     Chunk {
-        /// Sealed or opened.
+        /// The ciphertext or plaintext.
         bytes: Vec<u8>,
-        /// When the node had all of it.
+        /// When the node had received all input for this chunk.
         received: Moment,
-        /// When the node handed over what it made of it.
+        /// When the node sent the chunk.
         handed: Moment,
     },
-    /// The end: whole, where there is no failure.
+    /// The stream ended. It is complete if there is no error.
     End {
-        /// When the node had all that it made an end with.
+        /// When the node received its last input.
         received: Moment,
-        /// When the node said so.
+        /// When the node reported the end.
         handed: Moment,
-        /// Why, where it is not whole.
+        /// Why the stream failed, if it did.
         why: Option<Error>,
     },
 }
 
-/// What a node has taken of a stream: how many bytes by when, and the number of the page that came next at the newest.
+/// The input that a node has received on a stream: running byte totals with their times, and the number of the next
+/// audit record when the last piece arrived.
 struct Intake {
     taken: Vec<(usize, Moment)>,
     next_audit_record: u64,
 }
 
 impl Intake {
-    /// When it had so many bytes; where it never had, when the newest came.
+    /// When the total reached `bytes`. If it never did, when the last piece arrived.
     fn had(&self, bytes: usize) -> Moment {
-        let last = self.taken.last().expect("it begins with nothing");
+        let last = self.taken.last().expect("there is an initial entry");
         self.taken.iter().find(|(sum, _)| *sum >= bytes).unwrap_or(last).1
     }
 
-    /// When the newest came, and the number of the page that came next then.
+    /// When the last piece arrived, and the number of the next audit record at that time.
     fn newest(&self) -> (Moment, u64) {
         (self.had(usize::MAX), self.next_audit_record)
     }
 }
 
-/// Who serves a stream: the cluster, a node of it in one life, and whom.
+/// The cluster, the process that serves a stream, and the caller.
 pub(super) type Host = (Arc<TestCluster>, Life, Guest);
-/// The node's ends of a line.
+/// The node's ends of the two channels of a stream.
 pub(super) type Ends = (UnboundedReceiver<Vec<u8>>, UnboundedSender<Heard>);
 
-/// Serves one stream on a node until its end, or until the caller leaves.
+/// Serves one stream on a node until it ends or the caller disconnects.
 pub(super) async fn serve<L>(host: Host, req: ChunkRequest, ends: Ends, look: L)
 where
     L: Fn(&Life, &StreamHeader) + Send,
 {
     match req {
         ChunkRequest::Seal(req) => pass(host, (Operation::EncryptStream, req), ends, look).await,
-        // The header is one that somebody else has made.
+        // A decryption creates no header, so there is none to report.
         ChunkRequest::Open(req) => pass(host, (Operation::DecryptStream, req), ends, |_, _| ()).await,
     }
 }
@@ -122,7 +123,7 @@ where
         Ok(chunks) => chunks,
         Err(why) => {
             let (received, handed) = (begun.1, cluster.trace.moment());
-            // Nobody there: whoever left hears nothing.
+            // The send fails if the caller has disconnected.
             heard.send(Heard::End { received, handed, why: Some(why) }).ok();
             return;
         }
@@ -149,7 +150,7 @@ async fn open<A: StreamStart>(
 
 type Pieces<A> = Pin<Box<dyn Stream<Item = Result<Piece<A>, Error>> + Send>>;
 
-/// What the caller sends, noted the moment that the node takes it.
+/// Turns the caller's input into a stream, and records when the node reads each piece.
 fn pieces<A: StreamStart>(
     (cluster, life): (Arc<TestCluster>, Life),
     req: A,
@@ -194,11 +195,13 @@ async fn hand_over<A: StreamStart>(
     heard.send(Heard::End { received, handed: cluster.trace.moment(), why }).ok();
 }
 
-/// A stream that ended has its pages: its chunks are counted, and an end that was none has one of its own. What the caller
-/// hears of an end that was overtaken, by a seal or by its age, is not what the page says.
+/// Checks the audit records of a finished stream: they count its chunks, and a failure has a record of its own. If the
+/// node was sealed or the response grew too old, the caller's error differs from the record, so it is not compared.
 fn written_down((cluster, life, guest): &Host, chunk: Operation, (count, next): (u64, u64), why: &Option<Error>) {
     if let Some(Error::Internal(cause)) = why {
-        cluster.board.broke(Invariant::Sound, format!("node {} ends a stream of chunks with: {cause}", life.id));
+        cluster
+            .board
+            .broke(Invariant::Sound, format!("node {} ends a chunk stream with an internal error: {cause}", life.id));
     }
     if matches!(why, Some(Error::Unavailable(UnavailableReason::AuditLogFull))) {
         return;

@@ -1,5 +1,5 @@
-//! The door for streams: what a caller sends goes item by item into the core service, and each answer is looked at the
-//! moment it is handed over, as that of a call of its own.
+//! The API for pipeline streams. It feeds the caller's items into the service, and checks each response like that of a
+//! single call, at the moment it is sent.
 
 use super::paged;
 use crate::history::Moment;
@@ -16,41 +16,42 @@ use std::sync::Arc;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::task::JoinHandle;
 
-/// An open stream, as its caller has it. Dropped, it half-closes.
+/// The caller's end of an open pipeline stream. Dropping it half-closes the stream.
 pub struct Line {
-    /// What is asked, each under an id of its own.
+    /// Sends items to the node. Each has its own id.
     pub asks: UnboundedSender<PipelineItem>,
-    /// What is answered, in any order.
+    /// Receives the responses, in any order.
     pub answers: UnboundedReceiver<ItemVisited>,
     pub(super) serving: JoinHandle<()>,
 }
 
 impl Line {
-    /// The connection breaks: the node drops what it is at.
+    /// Breaks the connection. The node drops the work in progress.
     pub fn break_off(self) {
         self.serving.abort();
     }
 }
 
-/// What a node did with one item.
+/// The result of one item of a pipeline.
 pub struct ItemVisited {
-    /// Of the item.
+    /// The item's id.
     pub id: u64,
-    /// When the node took it.
+    /// When the node received the item.
     pub received: Moment,
-    /// When the node handed its answer over.
+    /// When the node sent its response.
     pub handed: Moment,
-    /// The answer, with the revision that it rests on.
+    /// The response, and the revision that it was computed from.
     pub answer: Result<(PipelineDone, u64), Error>,
 }
 
-/// Items that a node has taken and not answered: when, as which call, and the number of the page that came next.
+/// Items that the node has received but not answered. Each has its arrival time, its operation, and the number of the
+/// next audit record at that time.
 #[derive(Default)]
 struct Taken(Mutex<BTreeMap<u64, (Moment, Operation, u64)>>);
 
 type Ends = (UnboundedReceiver<PipelineItem>, UnboundedSender<ItemVisited>);
 
-/// Serves one stream on a node until the caller leaves or the node has had enough.
+/// Serves one stream on a node until the caller disconnects or the node ends it.
 pub(super) async fn serve<L>(cluster: Arc<TestCluster>, life: Life, guest: Guest, (frames, heard): Ends, look: L)
 where
     L: Fn(&Life, u64, &PipelineDone) + Send + 'static,
@@ -61,10 +62,13 @@ where
     let mut answers = life.node.service().pipeline(pipeline, items);
     while let Some(Ok(PipelineAnswer { id, outcome, .. })) = answers.next().await {
         let Some((received, operation, next)) = taken.0.lock().remove(&id) else { continue };
-        // An item has a page of its own, as every attempt.
+        // Each item has its own audit record, like any other call.
         let answer = paged(&cluster, &life, &guest, (operation, next), outcome);
         if let Err(Error::Internal(cause)) = &answer {
-            cluster.board.broke(Invariant::Sound, format!("node {} answers {operation:?} with: {cause}", life.id));
+            cluster.board.broke(
+                Invariant::Sound,
+                format!("node {} fails {operation:?} with an internal error: {cause}", life.id),
+            );
         }
         if let Ok((done, _)) = &answer {
             look(&life, id, done);
@@ -86,7 +90,7 @@ async fn open(cluster: &TestCluster, life: &Life, guest: &Guest) -> Result<Pipel
     paged(cluster, life, guest, (Operation::Pipeline, next), ctx.close(answer).await)
 }
 
-/// What the caller sends, noted the moment that the node takes it.
+/// Turns the caller's items into a stream, and records when the node reads each.
 fn items(
     cluster: Arc<TestCluster>,
     life: Life,

@@ -1,4 +1,4 @@
-//! Three nodes with their disks, keys and clocks, founded as a cluster; each can be killed and started again.
+//! Three ledgers with their disks, keys and clocks. Each can be crashed and restarted.
 
 use crate::clock::SkewedClock;
 use crate::disk::{Honesty, SimDisk};
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 /// How many nodes there are.
 pub const NODES: u64 = 3;
-/// When the world begins.
+/// The wall-clock time at the start of a run.
 pub const GENESIS_TIME: UnixMs = UnixMs(1_750_000_000_000);
 
 /// Signs with the cluster's transaction key, as an unsealed node does.
@@ -40,7 +40,7 @@ impl TxnSigner for Keyring {
     }
 }
 
-/// Hears what a node's ledger tells, and checks that it tells it in order.
+/// Observes a node's ledger, and checks that it reports its positions in order.
 pub struct Watcher {
     node: u64,
     trace: Arc<Trace>,
@@ -51,7 +51,7 @@ pub struct Watcher {
 impl Watcher {
     fn advance(&self, what: &str, revision: &Revision) {
         let mut seen = self.seen.lock();
-        assert!(revision.index > seen.index, "a ledger tells its revisions in order");
+        assert!(revision.index > seen.index, "a ledger reports its positions in order");
         *seen = *revision;
         self.trace.note(self.node, &format!("{what} {} {}", revision.index, revision.sequence));
     }
@@ -70,7 +70,7 @@ impl Observer for Watcher {
     }
 }
 
-/// What listens at a node's address; a ledger is behind it once it has started.
+/// The listener at a node's address. It forwards to the ledger once that has started.
 #[derive(Default)]
 struct LedgerSocket(Mutex<Option<Ledger>>);
 
@@ -83,7 +83,7 @@ impl Listener for LedgerSocket {
     }
 }
 
-/// A node: what of it outlives a crash, and its present life.
+/// A node: the parts that survive a crash, and its running process.
 pub struct Node {
     /// Its number.
     pub id: NodeId,
@@ -107,11 +107,11 @@ impl Node {
     }
 }
 
-/// The cluster and the world around it.
+/// The nodes, with their simulated network and the trace.
 pub struct Cluster {
-    /// The world's record and dice.
+    /// The trace of the run, which also provides its randomness.
     pub trace: Arc<Trace>,
-    /// The wires.
+    /// The simulated network.
     pub hub: Arc<Hub>,
     /// The nodes, by number.
     pub nodes: BTreeMap<NodeId, Node>,
@@ -182,7 +182,7 @@ impl Cluster {
         node.fatal.append(&mut life.watcher.fatal.lock());
         life.context.kill();
         drop(life);
-        // Aborted tasks are dropped when the runtime comes to them.
+        // Yield, so that the runtime drops the aborted tasks.
         for _ in 0..3 {
             tokio::task::yield_now().await;
         }
@@ -190,7 +190,7 @@ impl Cluster {
         node.disk.crash();
     }
 
-    /// Founds the cluster: all pin one genesis, Raft begins, the first batch is applied.
+    /// Initializes the cluster: all nodes pin one genesis, Raft starts, and the first batch is applied.
     pub async fn init(&mut self) -> Outcome {
         let genesis = self.genesis();
         for id in self.running() {
@@ -223,19 +223,19 @@ impl Cluster {
         self.nodes.values().filter(|n| n.life.is_some()).map(|n| n.id).collect()
     }
 
-    /// Who leads, as the node itself sees it.
+    /// A running node that considers itself the leader.
     pub fn leader(&self) -> Option<NodeId> {
         self.running().into_iter().find(|id| self.ledger(*id).is_some_and(|l| l.status().leader == Some(*id)))
     }
 
-    /// Everything fatal that any node has said.
+    /// All fatal errors that any node has reported.
     pub fn fatal(&self) -> Vec<(NodeId, Fatal)> {
         let now = |n: &Node| n.life.as_ref().map(|l| l.watcher.fatal.lock().clone()).unwrap_or_default();
         let all = |n: &Node| n.fatal.iter().cloned().chain(now(n)).map(|f| (n.id, f)).collect::<Vec<_>>();
         self.nodes.values().flat_map(all).collect()
     }
 
-    /// Runs something as a task of a node; none when the node is off or dies meanwhile.
+    /// Runs a future as a task of a node. None if the node is down, or crashes meanwhile.
     pub async fn run_on<F>(&self, id: NodeId, future: F) -> Option<F::Output>
     where
         F: Future + Send + 'static,
@@ -244,7 +244,7 @@ impl Cluster {
         self.context(id)?.spawn(future).await.ok()
     }
 
-    /// The genesis that these nodes agree on. They must be on: each tells its own disk.
+    /// The genesis of these nodes. All must be running, because each supplies its disk id.
     pub fn genesis(&self) -> Genesis {
         let member = |n: &Node| Member {
             node: n.id,
@@ -264,7 +264,7 @@ impl Cluster {
         }
     }
 
-    /// The batch that founds this genesis.
+    /// The first batch, which initializes a cluster with this genesis.
     pub fn init_batch(&self, genesis: Genesis) -> SignedBatch {
         let lineage = Lineage(crypto::sha256(&[&genesis.signed_bytes()]).0);
         let link = crypto::sign_header(&self.keyring.0, first_header(&genesis, lineage));
@@ -339,7 +339,8 @@ fn mix(a: u64, b: u64) -> u64 {
     (a ^ b.wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9).rotate_left(31)
 }
 
-/// Where a register lies: half of them among the records that regions share, half among a region's own.
+/// The record that holds a test register. Even keys are in a table that regions share, odd keys in a region's own
+/// table.
 pub fn register(key: u64) -> RecordKey {
     let table = if key.is_multiple_of(2) { Table::RoleBinding } else { Table::AuditHead };
     RecordKey::numbered(table, key)

@@ -1,3 +1,3 @@
-//! The ledger alone, without the server above it: a small cluster for tests of what only a ledger can be asked.
+//! A small cluster of ledgers without the server on top, for tests that call the ledger directly.
 
 pub mod cluster;

@@ -1,6 +1,7 @@
-//! `sim`: the whole cluster in a simulated world, seed by seed. `sim --help` says how; the Makefile has the usual ways.
+//! `sim`: runs a whole cluster in simulation, seed by seed. See `sim --help`, and the Makefile for the usual
+//! invocations.
 
-#![allow(clippy::print_stdout, reason = "a command line tool speaks on standard output")]
+#![allow(clippy::print_stdout, reason = "a command line tool prints to standard output")]
 
 use clap::Parser;
 use claviger_sim::command::{self, Asked};

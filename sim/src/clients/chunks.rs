@@ -1,6 +1,6 @@
-//! What a client has sealed and opened in streams of chunks. Pieces of them come in over some seconds, so that rights and
-//! keys change under them; some are cut or put together otherwise before they are opened. To the promises each chunk is a
-//! use of the key of its own.
+//! Workload for chunk streams. Pieces arrive over several seconds, so rights and keys change while a stream is open.
+//! Some streams are truncated or rearranged before they are decrypted. The history records each chunk as one use of the
+//! key.
 
 use super::{Client, context, made_with};
 use crate::api::{ChunkLine, ChunkRequest, Errand, Heard};
@@ -15,14 +15,14 @@ use claviger_core::policy::Operation;
 use claviger_server::service::{DecryptStreamRequest, EncryptStreamRequest, PIECE_BYTES_MAX};
 use std::time::Duration;
 
-/// Full chunks of one stream, at most.
+/// Upper bound on the full chunks of one stream.
 const CHUNKS_MAX: u64 = 5;
 /// Longest pause between two pieces, in milliseconds.
 const PIECE_PAUSE_MS_MAX: u64 = 2_000;
-/// Bytes of a plaintext that are looked for wherever they may stand in the clear.
+/// How many bytes of a plaintext the secret-leak checker searches for.
 const WATCHED_BYTES: usize = 64;
 
-/// A stream on its way.
+/// A stream in progress.
 struct Passage {
     key: u64,
     node: NodeId,
@@ -30,18 +30,18 @@ struct Passage {
     seals: bool,
 }
 
-/// What came of a stream.
+/// The result of a stream.
 #[derive(Default)]
 struct Passed {
-    /// Begun with that revision, and under that version.
+    /// The revision and key version with which the stream started.
     begun: Option<(u64, u32)>,
     bytes: Vec<u8>,
-    /// How it ended; none when nobody heard.
+    /// How the stream ended. `None` if the client did not receive the end.
     end: Option<Result<(), Error>>,
 }
 
 impl Client {
-    /// Seals one, opens one, or opens one that was spoiled.
+    /// Encrypts a stream, decrypts one, or tries to decrypt a corrupted one.
     pub(super) async fn pass_chunks(&mut self, key: u64) {
         let kept = self.scene.invariants.ciphertexts.some_stream(key, &self.chunks);
         match (kept, self.chunks.roll(0..5)) {
@@ -64,7 +64,7 @@ impl Client {
         let whole = kept.ciphertext.len() == sealed_bytes(kept.plaintext.len());
         let length = kept.ciphertext.len();
         self.scene.board.expect(Invariant::Ciphertexts, whole, || {
-            format!("a stream of {} bytes was sealed to {length} on node {node}", kept.plaintext.len())
+            format!("a stream of {} bytes was encrypted to {length} bytes on node {node}", kept.plaintext.len())
         });
         self.scene.invariants.ciphertexts.keep_stream(kept);
     }
@@ -98,7 +98,7 @@ impl Client {
         self.pass(kept.key, (Operation::DecryptStream, req), rest).await
     }
 
-    /// Sends all of it to some node, piece by piece, and hears what comes back. Now and then the connection breaks.
+    /// Sends `input` to a random node, piece by piece, and collects the output. Sometimes the connection breaks.
     async fn pass(&mut self, key: u64, (operation, req): (Operation, ChunkRequest), input: &[u8]) -> (NodeId, Passed) {
         let node = *self.chunks.pick(&self.scene.cluster.all()).expect("a cluster has nodes");
         let (scene, began) = (self.scene.clone(), self.scene.trace.moment());
@@ -118,7 +118,7 @@ impl Client {
         while !rest.is_empty() && !self.scene.is_over() && !line.pieces.is_closed() {
             let size = self.chunks.roll(1_000..PIECE_BYTES_MAX as u64 + 1) as usize;
             let (piece, later) = rest.split_at(size.min(rest.len()));
-            // Nobody there: it has ended meanwhile.
+            // The send fails if the stream has already ended.
             line.pieces.send(piece.to_vec()).ok();
             rest = later;
             tokio::time::sleep(Duration::from_millis(self.chunks.roll(0..PIECE_PAUSE_MS_MAX))).await;
@@ -129,7 +129,7 @@ impl Client {
         }
     }
 
-    /// Half-closes, and hears to the end, or as long as patience lasts.
+    /// Half-closes the stream, and receives until it ends or a receive times out.
     async fn hear(&mut self, line: ChunkLine, patience: Duration, passage: Passage) -> Passed {
         let ChunkLine { pieces, mut heard, serving } = line;
         drop(pieces);
@@ -158,7 +158,7 @@ impl Client {
         came
     }
 
-    /// One use of a key, for the promises.
+    /// Records one use of the key in the history, and checks it against the seal state.
     fn used(&mut self, passage: &Passage, version: u32, (received, handed): (Moment, Moment), served: bool) {
         let Passage { key, node, began, seals } = *passage;
         let handed = Some(handed);
@@ -166,23 +166,23 @@ impl Client {
         let req = if seals { Ask::Encrypt { stale_ms: 0 } } else { Ask::Decrypt { version, stale_ms: 0 } };
         let left = self.scene.trace.moment();
         let attempts = vec![Attempt { node, received, handed, served }];
-        // What came of it as a whole is told to the promise about ciphertexts.
+        // The ciphertext invariant checks the outcome of the whole stream.
         let (client, ended, seen) = (self.number, Some(left), Seen::NotDone);
         self.scene.did(Deed { client, key, req, began, ended, left, seen, revision: 0, attempts });
     }
 
-    /// Of any length, and now and then of one that is a multiple of a chunk's. It begins with bytes that occur nowhere else.
+    /// A plaintext of random length, often at or near a multiple of the chunk size. It begins with unique bytes.
     fn long_plaintext(&self) -> Vec<u8> {
         let rest = *self.chunks.pick(&[0, 0, 1, 1_000, CHUNK_BYTES - 1]).unwrap_or(&0);
         let width = self.chunks.roll(0..CHUNKS_MAX) as usize * CHUNK_BYTES + rest;
         let block: [u8; WATCHED_BYTES] = self.chunks.bytes();
         self.scene.invariants.clear.watch_briefly(&format!("a stream of client {}", self.number), &block);
-        // Chunks that are not alike: a number, and the block.
+        // A counter between the blocks makes all chunks differ.
         let numbered = (0_u64..).flat_map(|number| number.to_be_bytes().into_iter().chain(block));
         block.into_iter().chain(numbered).take(width).collect()
     }
 
-    /// Cut, reordered, doubled, or going on behind its end.
+    /// Truncates the stream, swaps two chunks, duplicates one, or appends bytes.
     fn spoil(&self, stream: &[u8]) -> Vec<u8> {
         let (header, rest) = stream.split_at(STREAM_HEADER_BYTES);
         let mut chunks: Vec<&[u8]> = rest.chunks(SEALED_CHUNK_BYTES).collect();
@@ -198,7 +198,7 @@ impl Client {
     }
 }
 
-/// How long a stream of so many bytes is.
+/// The length of the encrypted stream for a plaintext of this length.
 fn sealed_bytes(plaintext_bytes: usize) -> usize {
     STREAM_HEADER_BYTES + plaintext_bytes + 16 * plaintext_bytes.div_ceil(CHUNK_BYTES).max(1)
 }

@@ -1,5 +1,5 @@
-//! What a client asks many times at once: re-encryptions, batches with one bad item among them, streams. To the promises
-//! each item is a deed of its own; a re-encryption is two, a decryption and an encryption at one moment.
+//! Workload for re-encryptions, batches (often with one invalid item) and pipelines. The history records each item as
+//! one operation, and a re-encryption as two: a decryption and an encryption at the same time.
 
 use super::{Client, attempt, context, made, refused};
 use crate::api::{Errand, ItemVisited, Line, Visited};
@@ -21,15 +21,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Items of one batch or of one burst on a stream, at most.
+/// Upper bound on the valid items of one batch, or of one burst on a pipeline.
 const ITEMS_MAX: u64 = 5;
-/// Bursts on one stream, at most.
+/// Upper bound on the bursts of one pipeline.
 const BURSTS_MAX: u64 = 6;
 
-/// One item, and what its asker knows of it.
+/// One item of a batch or pipeline, as the client remembers it.
 #[derive(Clone)]
 struct Item {
-    /// The key, by the run's number.
+    /// The key's number in this run.
     key: u64,
     name: KeyName,
     want: Want,
@@ -51,13 +51,13 @@ enum Want {
         kept: Kept,
         pair: Option<String>,
     },
-    /// Encrypts with a key that nobody ever makes, or decrypts what is no ciphertext: refused, and alone.
+    /// Encrypts with a key that does not exist, or decrypts garbage. The node must refuse this item, and only this one.
     Bad {
         decrypts: bool,
     },
 }
 
-/// What is asked for in one batch.
+/// The operation that all items of one batch share.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Encrypt,
@@ -65,14 +65,14 @@ enum Kind {
     ReEncrypt,
 }
 
-/// What came of an item, with the revision that it rests on.
+/// The response to one item, and the revision that it was computed from.
 type Came = Result<(PipelineDone, u64), Error>;
 
-/// Whether each item of a batch was served, also when the answer is lost on its way.
+/// Whether the node served each item of a batch, even if the response is lost.
 type Served = Arc<Mutex<Vec<bool>>>;
 
 impl Client {
-    /// One of the three.
+    /// Sends a re-encryption, a batch or a pipeline.
     pub(super) async fn ask_many(&mut self, key: u64) {
         match self.many.roll(0..5) {
             0 => self.re_encrypt(key).await,
@@ -99,7 +99,7 @@ impl Client {
         ReadOptions { min_revision: if self.many.once_in(2) { self.revision } else { 0 }, allow_stale_ms }
     }
 
-    /// An item of that kind; an encryption where there is nothing to decrypt yet and any kind will do.
+    /// A random item of `kind`. `None` if it needs a ciphertext and the key has none yet.
     fn item(&self, key: u64, kind: Kind, read: ReadOptions) -> Option<Item> {
         let pair = self.many.once_in(2).then(|| format!("context {}", self.many.roll(0..1_000)));
         let some = || self.scene.invariants.ciphertexts.some(key, &self.many);
@@ -118,7 +118,7 @@ impl Client {
         Item { key, name, want: Want::Bad { decrypts }, began: self.scene.trace.moment(), read }
     }
 
-    /// Some, of the client's keys, often with a bad one among them.
+    /// A few random items for the client's keys, usually with one invalid item among them.
     fn items(&self, key: u64, kind: Kind, read: ReadOptions) -> Vec<Item> {
         let keys = self.scene.keys_of(self.number);
         let count = self.many.roll(1..ITEMS_MAX + 1);
@@ -188,7 +188,7 @@ impl Client {
         }
     }
 
-    /// Opens a stream, asks in bursts, and leaves: by half-closing it, or as if the connection broke.
+    /// Opens a pipeline and sends bursts of items. Then it either half-closes the stream or breaks the connection.
     async fn stream(&mut self, key: u64) {
         let (node, scene) = (self.many_node(), self.scene.clone());
         let asked: Arc<Mutex<BTreeMap<u64, Item>>> = Arc::default();
@@ -209,7 +209,7 @@ impl Client {
         if self.many.once_in(2) {
             line.break_off();
         }
-        // What has no answer says nothing.
+        // Unanswered items tell the client nothing.
         for (_, item) in std::mem::take(&mut *asked.lock()) {
             self.settle(item, node, None, None);
         }
@@ -221,12 +221,12 @@ impl Client {
         for item in self.items(key, kind, self.many_read()) {
             let (id, req) = (item.began.order, item.stream_ask());
             asked.lock().insert(id, item);
-            // Nobody there: there will be no answer.
+            // The send fails if the stream has ended. The item then stays unanswered.
             line.asks.send(PipelineItem { id, req }).ok();
         }
     }
 
-    /// Hears answers until there is one for every item. Whether there is.
+    /// Receives responses until every pending item has one. Returns false if that fails or times out.
     async fn hear_burst(&mut self, node: NodeId, line: &mut Line, asked: &Mutex<BTreeMap<u64, Item>>) -> bool {
         let patience = self.many_patience();
         while !asked.lock().is_empty() {
@@ -235,7 +235,7 @@ impl Client {
             let Some(item) = asked.lock().remove(&id) else {
                 self.scene
                     .board
-                    .broke(Invariant::Sound, format!("node {node} answers an item twice, or one of nobody"));
+                    .broke(Invariant::Sound, format!("node {node} answers an item twice, or an unknown item"));
                 return false;
             };
             let attempt = Attempt { node, received, handed: Some(handed), served: answer.is_ok() };
@@ -244,7 +244,7 @@ impl Client {
         true
     }
 
-    /// Tells the promises what came of an item.
+    /// Checks the outcome of an item, and records it in the history.
     fn settle(&mut self, item: Item, node: NodeId, attempt: Option<Attempt>, answer: Option<Came>) {
         let stale = Duration::from_millis(item.read.allow_stale_ms.into());
         if let Some(Attempt { received, handed, served, .. }) = attempt
@@ -263,9 +263,7 @@ impl Client {
 
     fn settle_bad(&self, node: NodeId, answer: &Option<Came>) {
         let Some(answer) = answer else { return };
-        self.scene
-            .board
-            .expect(Invariant::Sound, answer.is_err(), || format!("node {node} served an item that is bad"));
+        self.scene.board.expect(Invariant::Sound, answer.is_err(), || format!("node {node} served an invalid item"));
     }
 
     fn settle_encrypt(
@@ -323,7 +321,7 @@ impl Client {
             Some(Ok((PipelineDone::ReEncrypted(one), revision))) => {
                 let (key, version, ciphertext) = (item.key, one.version, one.ciphertext);
                 let plaintext = kept.plaintext.clone();
-                // It is looked at when it is decrypted.
+                // The new ciphertext is checked when it is decrypted later.
                 let (seen, _) = self.keep(Kept { key, version, ciphertext, plaintext, context: pair, revision });
                 let read = (revision, item.read);
                 self.finish(item.key, decrypts, item.began, Seen::Decrypted, read, attempts.clone());
@@ -350,18 +348,18 @@ impl Client {
         let ciphertexts = &self.scene.invariants.ciphertexts;
         match opened {
             Some(opened) if elsewhere => ciphertexts.opened_elsewhere(node, kept, &opened),
-            // A stale reading may not know the version yet.
+            // A stale read may not see the key version yet.
             Some(opened) if read.allow_stale_ms == 0 || opened.is_ok() => ciphertexts.opened(node, kept, &opened),
             Some(_) | None => {}
         }
     }
 
-    /// What is seen of an item that brought nothing, or an answer to another question.
+    /// The outcome of an item that failed, had no response, or had a response of the wrong kind.
     fn came_to_nothing(&self, answer: Option<Came>) -> (Seen, u64) {
         match answer {
             Some(Err(why)) => (refused(&why), 0),
             Some(Ok(_)) => {
-                self.scene.board.broke(Invariant::Sound, "an item was answered with what another asked for".into());
+                self.scene.board.broke(Invariant::Sound, "an item got a response of the wrong kind".into());
                 (Seen::NotDone, 0)
             }
             None => (Seen::NotDone, 0),
@@ -406,7 +404,7 @@ impl Item {
     }
 }
 
-/// The answer to a batch, item by item, and as which call each is written down.
+/// The responses to the items of a batch, and the operation that each is audited as.
 struct Answers {
     operation: Operation,
     came: Vec<Came>,
@@ -418,7 +416,7 @@ fn paged_as(answers: &Answers) -> Vec<(Operation, OutcomeWord)> {
 
 type Job = (Arc<crate::scene::Scene>, Vec<Item>, Kind, ReadOptions);
 
-/// One batch, as it happens on a node.
+/// The part of a batch call that runs on the node.
 async fn ask_batch(life: &Life, ctx: &RequestContext, job: Job, served: &Served) -> Result<Answers, Error> {
     let (scene, items, kind, read) = job;
     let service = life.node.service();

@@ -1,5 +1,5 @@
-//! What happens to a disk from outside: power cuts, failures, a full disk, damage while the node is off; and how the
-//! oracle reads it, past every fault.
+//! Disk faults: power cuts, I/O errors, a full disk, and corruption while the node is down. Also the raw reads that
+//! checkers use, which bypass all faults.
 
 use super::files::FileBytes;
 use super::platter::{Key, Platter, is_raw};
@@ -11,56 +11,58 @@ use claviger_env::disk::{Pair, Space};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// How a disk can be damaged while its node is off.
+/// A way to corrupt a disk while its node is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Damage {
-    /// One bit of a value. In `Space::Records` and `Space::Machine` the value is read as it is, and the node itself must
-    /// notice; elsewhere whatever touches the pair fails from then on, as with RocksDB's checksums.
+    /// Flips one bit of a value. In `Space::Records` and `Space::Machine`, reads return the corrupt value, and the node
+    /// must detect it. Elsewhere, every read of the pair fails, as with RocksDB's checksums.
     BitFlip,
-    /// A record, or a pair of the machine's memory, is what it was before it was last written.
+    /// Reverts a record, or a pair of the state machine's own data, to its value before the last write.
     LostWrite,
-    /// The value of such a pair stands under another key of its space too.
+    /// Overwrites such a pair with the value of another key in the same space.
     MisdirectedWrite,
-    /// One bit of a value in the bank that is not the state: of a snapshot that is being taken in.
+    /// Flips one bit in the inactive bank, where a snapshot is staged while it is received.
     StagedFlip,
-    /// One bit of the marks of how far the log was durable, not in the last one: that could have been torn.
+    /// Flips one bit in the log's durable watermarks. It spares the last one if it can, because a crash could have torn
+    /// that.
     MarkFlip,
-    /// The file with those marks is gone.
+    /// Deletes the watermark file.
     MarkLost,
-    /// One bit of an audit file, not in its newest part where the file is long enough.
+    /// Flips one bit of an audit file. It spares the tail if the file is long enough.
     AuditFlip,
 }
 
-/// What lay on a disk at one moment.
+/// The contents of a disk at one point in time.
 #[derive(Clone)]
 pub struct Copy {
     values: BTreeMap<Key, Bytes>,
     files: BTreeMap<String, Vec<u8>>,
 }
 
-/// How much of a copy is put back.
+/// How much of a disk image is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// Everything: the disk is what it was.
+    /// Tables and files.
     Whole,
-    /// The tables, beside files that are newer.
+    /// Only the tables. The files stay as they are.
     Tables,
 }
 
-/// What of a file is synced.
+/// The synced part of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Synced {
-    /// Its name.
+    /// The file's name.
     pub name: String,
-    /// The bytes that were asked for.
+    /// The synced bytes, from the requested offset on.
     pub bytes: Vec<u8>,
-    /// Whether nothing comes after them.
+    /// True if the file has no unsynced bytes after them.
     pub whole: bool,
 }
 
 impl SimDisk {
-    /// Power is cut: a random beginning of the waiting batches is kept, and of every file's unsynced tail; a file that
-    /// was never synced may be gone. What had failed works again. Call it when the node's tasks are gone.
+    /// Simulates a power cut. A random prefix of the queued batches survives, and a random prefix of each file's
+    /// unsynced tail. A file that was never synced may vanish. Earlier I/O errors are cleared. Call this after the
+    /// node's tasks have ended.
     pub fn crash(&self) {
         let (mut platter, dice) = (self.platter.lock(), &self.chances.crash);
         let kept = dice.roll(0..platter.waiting() + 1);
@@ -77,45 +79,45 @@ impl SimDisk {
         }
     }
 
-    /// How many batches all crashes so far have lost.
+    /// The number of batches lost in all crashes so far.
     pub fn lost_batches(&self) -> u64 {
         self.platter.lock().lost_batches
     }
 
-    /// Lets the next batch or file sync of this life fail. Whether it came to be durable shows after a crash. As with
-    /// the real disk no later batch succeeds, or nothing more is done to that file, until then.
+    /// Makes the next batch or file sync fail. Only a crash reveals whether its data became durable. Until then, as on
+    /// the real disk, all later batches fail, or all later writes to that file.
     pub fn fail_next_write(&self) {
         self.platter.lock().fail_next = true;
     }
 
-    /// No room is left: batches that put something, appends and syncs of new bytes fail.
+    /// Fills the disk. Batches with puts, appends, and syncs of new bytes fail.
     pub fn fill(&self) {
         self.platter.lock().full = true;
     }
 
-    /// There is room again. A node whose batch has failed needs a new life all the same.
+    /// Frees space again. A node whose batch has failed must still restart.
     pub fn free(&self) {
         self.platter.lock().full = false;
     }
 
-    /// Empties the disk, as if another had been put in. Call it when the node's tasks are gone.
+    /// Erases the disk, as if it had been replaced. Call this after the node's tasks have ended.
     pub fn wipe(&self) {
         self.platter.lock().wipe();
     }
 
-    /// A copy of the disk of a node that is off.
+    /// Copies the disk. The node must be down.
     pub fn copy(&self) -> Copy {
         let platter = self.platter.lock();
         let values = platter.live().map(|(key, value)| (key.clone(), value.clone())).collect();
         Copy { values, files: platter.files.iter().map(|(name, file)| (name.clone(), file.bytes.clone())).collect() }
     }
 
-    /// Puts a copy back under a node that is off.
+    /// Rolls the disk back to an earlier image. The node must be down.
     pub fn put_back(&self, copy: &Copy, extent: Extent) {
         self.platter.lock().put_back(copy, extent);
     }
 
-    /// Damages the disk of a node that is off. What was damaged; nothing when there was nothing to damage.
+    /// Corrupts the disk of a node that is down. Returns a description, or `None` if there was nothing to corrupt.
     pub fn damage(&self, kind: Damage) -> Option<String> {
         let (platter, dice) = (&mut *self.platter.lock(), &self.chances.damage);
         match kind {
@@ -129,19 +131,19 @@ impl SimDisk {
         }
     }
 
-    /// All live pairs as they lie there, in order.
+    /// All live pairs in order, without checksum checks.
     pub fn image(&self) -> Vec<(Space, Bytes, Bytes)> {
         let live = self.platter.lock();
         live.live().map(|((space, key), value)| (*space, key.clone(), value.clone())).collect()
     }
 
-    /// All files with their bytes, unsynced ones too, in order of name.
+    /// All files with their contents, including unsynced bytes, in order of name.
     pub fn file_bytes(&self) -> Vec<(String, Vec<u8>)> {
         self.platter.lock().files.iter().map(|(name, file)| (name.clone(), file.bytes.clone())).collect()
     }
 
-    /// What a crash surely leaves of the files from `file` on, in order of name, of those whose names begin with `prefix`;
-    /// of `file` itself what comes after `offset` bytes. Empty names come before all others.
+    /// The synced bytes of all files whose names start with `prefix`, in order of name, beginning at `offset` in
+    /// `file`. An empty `file` starts at the first file.
     pub fn synced_from(&self, prefix: &str, file: &str, offset: usize) -> Vec<Synced> {
         let platter = self.platter.lock();
         let files = platter.files.range(file.to_owned()..).filter(|(name, _)| name.starts_with(prefix));
@@ -153,13 +155,13 @@ impl SimDisk {
         files.map(part).collect()
     }
 
-    /// The newest value at a key, as it lies there.
+    /// The latest value of a key, without a checksum check.
     pub fn pair(&self, space: Space, key: &[u8]) -> Option<Bytes> {
         let platter = self.platter.lock();
         platter.newest(&(space, Bytes::copy_from_slice(key))).cloned()
     }
 
-    /// Up to `limit` newest pairs with `from <= key < to`, as they lie there.
+    /// Up to `limit` latest pairs with `from <= key < to`, without checksum checks.
     pub fn scan_now(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Vec<Pair> {
         self.platter.lock().pairs(NEWEST, space, from, to, limit)
     }
@@ -188,7 +190,7 @@ impl Platter {
         self.values.get(key)?.last()?.1.as_ref()
     }
 
-    /// The bank that is not the state: what is harmed there harms a snapshot at most.
+    /// The bank that does not hold the current state. Corruption there affects at most a staged snapshot.
     fn other_bank(&self) -> [Space; 2] {
         let count = self.newest(&(Space::Raft, Bytes::from_static(b"bank")));
         match count.and_then(|count| count.last()).is_some_and(|last| last % 2 == 1) {
@@ -197,8 +199,8 @@ impl Platter {
         }
     }
 
-    /// What had flipped while a snapshot was taken in, and is there yet, is right again. A bit that flips when all of it was read
-    /// back already is a fault of another kind, which a start alone would notice.
+    /// Repairs the remaining bit flips in a staged snapshot. A bit that flips after the node has read the snapshot back
+    /// is a different fault, which only a restart would detect.
     pub(super) fn heal(&mut self) {
         for (key, wrong, right) in std::mem::take(&mut self.flipped) {
             if self.newest(&key) == Some(&wrong) {
@@ -207,7 +209,7 @@ impl Platter {
         }
     }
 
-    /// Puts a value there, or takes it away, past every batch.
+    /// Overwrites or removes a value directly, without a batch.
     fn forge(&mut self, key: &Key, value: Option<Bytes>) {
         match (value, self.values.get_mut(key).and_then(|held| held.last_mut())) {
             (Some(value), Some(newest)) => newest.1 = Some(value),
@@ -222,7 +224,7 @@ fn flip_bit(platter: &mut Platter, dice: &Dice) -> Option<String> {
     let whole = |key: &Key, value: &Bytes| !value.is_empty() && !platter.mismatched.contains(key);
     let other = platter.other_bank();
     let inhabited = |space: &Space| platter.live().any(|(key, value)| key.0 == *space && whole(key, value));
-    // The space first: else it would be the log's almost every time.
+    // Choose the space first, or the log would be hit almost every time.
     let of_the_state = Space::ALL.into_iter().filter(|space| !other.contains(space));
     let space = one_of(of_the_state.filter(inhabited).collect(), dice)?;
     let keys = platter.live().filter(|(key, value)| key.0 == space && whole(key, value));
@@ -277,7 +279,7 @@ fn misdirect_write(platter: &mut Platter, dice: &Dice) -> Option<String> {
     Some(format!("{} has the value of {}", Shown(&target), Shown(&source)))
 }
 
-/// The file of marks, once it holds any.
+/// The name of the watermark file, once it has synced bytes.
 fn marks(platter: &Platter) -> Option<String> {
     let marks = |(name, file): &(&String, &FileBytes)| name.starts_with("mark-") && file.synced > 0;
     platter.files.iter().find(marks).map(|(name, _)| name.clone())
@@ -309,7 +311,7 @@ fn flip_audit(platter: &mut Platter, dice: &Dice) -> Option<String> {
     Some(format!("bit {bit} of byte {byte} of {name} ({} bytes){place} is flipped", file.synced))
 }
 
-/// Flips a bit of bytes that are not empty. Which byte, and which bit of it.
+/// Flips a random bit in `bytes`, which must not be empty. Returns the byte's index and the bit's.
 fn flip(bytes: &mut [u8], dice: &Dice) -> (usize, u64) {
     let (byte, bit) = (dice.roll(0..bytes.len() as u64) as usize, dice.roll(0..8));
     bytes[byte] ^= 1 << bit;
@@ -324,7 +326,7 @@ fn owned((key, value): (&Key, &Bytes)) -> (Key, Bytes) {
     (key.clone(), value.clone())
 }
 
-/// A key, for people.
+/// Formats a key as its space and its bytes in hex.
 struct Shown<'a>(&'a Key);
 
 impl fmt::Display for Shown<'_> {
@@ -333,5 +335,5 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-/// The newest part of an audit file, in bytes: a crash could have torn it.
+/// The size of an audit file's tail, which a crash could have torn.
 const NEWEST_BYTES: usize = 4 << 10;

@@ -1,4 +1,4 @@
-//! Append-only files: of each, how much is synced, and whether the folder knows its name.
+//! Simulated append-only files. Each tracks how much of it is synced, and whether its directory entry is durable.
 
 use super::{IO_ERROR, NO_SPACE, SimDisk, failed};
 use claviger_env::disk::{AppendFile, BoxFuture, DiskFailed};
@@ -9,21 +9,22 @@ use std::sync::Arc;
 pub(super) struct FileBytes {
     pub(super) bytes: Vec<u8>,
     pub(super) synced: usize,
-    /// Whether it is there after a crash for certain: it was synced once, or has lived through one.
+    /// True if the file is certain to exist after a crash: it was synced once, or has survived one.
     pub(super) named: bool,
-    /// A sync failed in this life: nobody knows what the file holds, and a second one would prove nothing.
+    /// Set when a sync fails, until the next crash. The file's contents are then unknown, and a second sync would prove
+    /// nothing.
     broken: Option<DiskFailed>,
-    /// Cloned by whoever has it open.
+    /// Each open handle holds a clone.
     held: Arc<()>,
 }
 
 impl FileBytes {
-    /// A file that was there before.
+    /// A file whose contents are all durable.
     pub(super) fn durable(bytes: &[u8]) -> FileBytes {
         FileBytes { bytes: bytes.to_vec(), synced: bytes.len(), named: true, ..FileBytes::default() }
     }
 
-    /// Whether somebody has it open.
+    /// True if a handle to the file is open.
     pub(super) fn is_held(&self) -> bool {
         Arc::strong_count(&self.held) > 1
     }
@@ -41,7 +42,7 @@ impl FileBytes {
         self.named = true;
     }
 
-    /// Power is cut: `kept` bytes of the unsynced tail made it, the last write perhaps in part.
+    /// Simulates a power cut: only `kept` bytes of the unsynced tail survive, so the last write may be torn.
     pub(super) fn tear(&mut self, kept: usize) {
         self.bytes.truncate(self.synced + kept);
         (self.synced, self.named, self.broken) = (self.bytes.len(), true, None);
@@ -66,7 +67,7 @@ impl SimFile {
         platter.files.get_mut(&self.name).map(f).ok_or_else(|| failed(doing, "the file was removed"))
     }
 
-    /// Makes the first `length` bytes durable, or breaks the file.
+    /// Makes the first `length` bytes durable, or marks the file as failed.
     fn finish_sync(&self, length: usize) -> Result<(), DiskFailed> {
         let mut platter = self.disk.platter.lock();
         let (full, fails) = (platter.full, platter.fail_next);
@@ -80,7 +81,7 @@ impl SimFile {
                 return Ok(());
             }
         };
-        // What was on its way may have come there all the same.
+        // The data may have reached the disk although the sync failed.
         if why.cause == IO_ERROR && self.disk.chances.failure.once_in(2) {
             file.make_durable(length);
         }

@@ -1,7 +1,7 @@
-//! A disk that keeps its contract and nothing more: what was not synced may be gone after a crash, a write or a sync may
-//! fail, the disk may be full or slow, and what lies on it may be damaged while the node is off.
+//! A simulated disk that guarantees only what the `Disk` trait promises. Unsynced data may be lost in a crash, writes
+//! and syncs may fail, the disk may be full or slow, and its contents may be corrupted while the node is down.
 //!
-//! Must not contain: anything that a node could learn of the simulation by. What the oracle reads stands in `faults`.
+//! Must not contain: anything that tells a node that it is simulated. The checkers read the disk through `faults`.
 
 mod faults;
 mod files;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The disk as it outlives its node. Clones are the same disk.
+/// A disk that outlives the processes of its node. Clones share the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
     platter: Arc<Mutex<Platter>>,
@@ -31,23 +31,23 @@ pub struct SimDisk {
     honesty: Honesty,
 }
 
-/// Whether the disk says that a batch is durable only when it is.
+/// Whether the disk acknowledges a batch only once it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Honesty {
-    /// As the contract wants it.
+    /// An acknowledged batch is durable, as the `Disk` trait requires.
     Honest,
-    /// A planted bug: what is seen and acknowledged is durable a while later.
+    /// A planted bug: a batch is visible and acknowledged some time before it is durable.
     Lying,
 }
 
-/// How slow the disk is.
+/// The disk's latency and stalls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskWeather {
     /// How long a batch or a sync takes, in microseconds.
     pub latency_us: Range<u64>,
-    /// One in so many takes up to `stall_us_max` longer; none when 0.
+    /// One write in this many stalls for up to `stall_us_max`. 0 means never.
     pub stall_once_in: u64,
-    /// Most that a stall lasts, in microseconds.
+    /// The longest stall, in microseconds.
     pub stall_us_max: u64,
 }
 
@@ -57,7 +57,7 @@ impl Default for DiskWeather {
     }
 }
 
-/// The disk's own dice: some for each kind, so that a fault that is switched off moves no other.
+/// One generator for each kind of disk fault, so that disabling one kind does not shift the others.
 struct Chances {
     latency: Dice,
     crash: Dice,
@@ -78,29 +78,29 @@ impl Chances {
 }
 
 impl SimDisk {
-    /// An empty disk with a seed of the trace's dice.
+    /// An empty disk, seeded from the trace's generator.
     pub fn new(trace: Arc<Trace>, honesty: Honesty) -> Self {
         let seed = trace.roll(0..u64::MAX);
         SimDisk { honesty, ..SimDisk::seeded(trace, seed) }
     }
 
-    /// An empty, honest disk with a seed of its own.
+    /// An empty disk that does not lie, with the given seed.
     pub fn seeded(trace: Arc<Trace>, seed: u64) -> Self {
         SimDisk { platter: Arc::default(), chances: Arc::new(Chances::new(seed)), trace, honesty: Honesty::Honest }
     }
 
-    /// Changes how slow the disk is, from the next write on.
+    /// Sets latency and stalls, from the next write on.
     pub fn weather(&self, weather: DiskWeather) {
         self.platter.lock().weather = weather;
     }
 
-    /// Makes every batch and every sync take so much longer, in microseconds, whatever the weather: some disks are slow all
-    /// their life.
+    /// Adds a fixed latency, in microseconds, to every batch and sync, on top of the fault options. This models a disk
+    /// that is always slow.
     pub fn delay_syncs(&self, us: u64) {
         self.platter.lock().sync_us = us;
     }
 
-    /// Shows a batch and says that it is durable, which it comes to be half a second later.
+    /// Applies and acknowledges a batch at once, but makes it durable only 100 to 900 ms later.
     fn lie(&self, write: u64) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let (platter, lag) = (self.platter.clone(), self.chances.latency.roll(100..900));
         let (stamp, result) = {
@@ -116,7 +116,7 @@ impl SimDisk {
         Box::pin(async { result })
     }
 
-    /// Brings all batches up to `write` onto the platter. What became of that one.
+    /// Applies all queued batches up to number `write`, and returns the result of that one.
     fn settle(&self, platter: &mut Platter, write: u64) -> Result<(), DiskFailed> {
         let broke = platter.settle(write);
         if let Some(why) = broke {
@@ -125,7 +125,7 @@ impl SimDisk {
         platter.verdict(write)
     }
 
-    /// A failure is part of the story.
+    /// Adds a disk failure to the trace.
     fn tell(&self, why: &DiskFailed) {
         self.trace.note(runtime::here().map_or(0, |node| node.id()), &why.to_string());
     }
@@ -165,7 +165,7 @@ impl Disk for SimDisk {
             let mut platter = disk.platter.lock();
             let result = disk.settle(&mut platter, write);
             platter.durable = platter.stamp;
-            // Whoever dropped the future does not want to know.
+            // The send fails if the caller has dropped the future.
             let _ = tx.send(result);
         });
         Box::pin(async { rx.await.unwrap_or_else(|_| Err(failed("writing", "the node is gone"))) })
@@ -194,7 +194,7 @@ impl Disk for SimDisk {
     }
 }
 
-/// A view of the disk as of one stamp.
+/// A view of the disk at one version.
 struct Pin {
     platter: Arc<Mutex<Platter>>,
     stamp: u64,
@@ -220,9 +220,9 @@ fn failed(doing: &'static str, cause: &str) -> DiskFailed {
     DiskFailed { doing, cause: cause.into() }
 }
 
-/// As of after everything.
+/// The version that sees all writes.
 const NEWEST: u64 = u64::MAX;
-/// What the system says when there is no room.
+/// The operating system's message for ENOSPC.
 const NO_SPACE: &str = "no space left on device";
-/// What the system says when a write or a sync failed for no reason that it knows.
+/// The operating system's message for EIO.
 const IO_ERROR: &str = "input/output error";

@@ -1,5 +1,5 @@
-//! What is on the disk: of each key all values that a view may still see, the batches that wait, the files; and what is
-//! wrong with it.
+//! The contents of a simulated disk: all versions of each key that a view can still see, the queued batches, the files,
+//! and the injected faults.
 
 use super::files::FileBytes;
 use super::{DiskWeather, IO_ERROR, NO_SPACE, failed};
@@ -12,29 +12,29 @@ pub(super) type Key = (Space, Bytes);
 
 #[derive(Default)]
 pub(super) struct Platter {
-    /// What each key held, from which stamp on; newest last.
+    /// The values of each key, oldest first, each with the version that wrote it.
     pub(super) values: BTreeMap<Key, Vec<(u64, Option<Bytes>)>>,
-    /// What raw keys held before the batch that they were last written by.
+    /// The value before the last write, for keys in spaces that the node hashes itself.
     pub(super) previous: BTreeMap<Key, Option<Bytes>>,
     /// Pairs that no longer match their checksum.
     pub(super) mismatched: BTreeSet<Key>,
-    /// Bits that flipped where a snapshot is taken in: where, what lies there, and what should.
+    /// Bit flips in a staged snapshot: the key, the corrupt value, and the correct value.
     pub(super) flipped: Vec<(Key, Bytes, Bytes)>,
-    /// Raised by each batch that is settled.
+    /// The disk's version. Each applied batch increments it.
     pub(super) stamp: u64,
-    /// Up to which stamp batches survive a crash. Of an honest disk: all.
+    /// The last version that survives a crash. It equals `version` unless the disk lies.
     pub(super) durable: u64,
-    /// How many views are pinned at which stamp.
+    /// The number of pinned views at each version.
     pins: BTreeMap<u64, usize>,
-    /// Keys to look over once no view is pinned before their stamp.
+    /// Keys to garbage-collect once no view is pinned before their version.
     stale: VecDeque<(u64, Key)>,
     waiting: VecDeque<(u64, Batch)>,
     next_write: u64,
-    /// The first write of this life that failed, and why: none after it succeeds, as RocksDB's writer has it.
+    /// The first write that failed since the last crash, and its error. As in RocksDB, all later writes fail too.
     broken: Option<(u64, DiskFailed)>,
     pub(super) files: BTreeMap<String, FileBytes>,
     pub(super) weather: DiskWeather,
-    /// How long every batch and sync takes besides, in microseconds.
+    /// Extra latency of every batch and sync, in microseconds.
     pub(super) sync_us: u64,
     pub(super) full: bool,
     pub(super) fail_next: bool,
@@ -42,7 +42,7 @@ pub(super) struct Platter {
 }
 
 impl Platter {
-    /// Takes a batch in. Its number.
+    /// Queues a batch, and returns its number.
     pub(super) fn queue(&mut self, batch: Batch) -> u64 {
         self.next_write += 1;
         if self.broken.is_none() {
@@ -51,7 +51,7 @@ impl Platter {
         self.next_write
     }
 
-    /// Settles every batch up to `write`. Why not, when it is this that breaks the writer.
+    /// Applies all queued batches up to number `write`. Returns the error if this call causes the first failure.
     pub(super) fn settle(&mut self, write: u64) -> Option<DiskFailed> {
         while self.broken.is_none() {
             let (number, grows) = match self.waiting.front() {
@@ -67,7 +67,7 @@ impl Platter {
         None
     }
 
-    /// What became of a batch that [`Platter::settle`] was called for.
+    /// The result of a batch, after [`DiskStorage::apply_up_to`] was called for it.
     pub(super) fn verdict(&self, write: u64) -> Result<(), DiskFailed> {
         match &self.broken {
             Some((first, why)) if *first <= write => Err(why.clone()),
@@ -75,8 +75,8 @@ impl Platter {
         }
     }
 
-    /// Why the batch in front cannot be written. What waits after a full disk is gone; after a sync that failed nobody
-    /// knows, until the next start.
+    /// The injected error for the next batch, if any. A full disk drops the queued batches. After an I/O error, their
+    /// fate is unknown until the next start.
     fn obstacle(&mut self, grows: bool) -> Option<DiskFailed> {
         if self.full && grows {
             self.waiting.clear();
@@ -120,7 +120,7 @@ impl Platter {
         self.stale.push_back((stamp, key));
     }
 
-    /// Forgets what no view can see any more.
+    /// Drops the versions that no view can see any more.
     fn sweep(&mut self) {
         let floor = self.pins.first_key_value().map_or(self.durable, |(stamp, _)| self.durable.min(*stamp));
         while self.stale.front().is_some_and(|(stamp, _)| *stamp <= floor) {
@@ -134,12 +134,12 @@ impl Platter {
         }
     }
 
-    /// How many batches wait.
+    /// The number of queued batches.
     pub(super) fn waiting(&self) -> u64 {
         self.waiting.len() as u64
     }
 
-    /// Power is cut: the first `kept` of the waiting batches made it. The next life may write again.
+    /// Simulates a power cut: applies the first `kept` queued batches and drops the rest. Writes work again afterwards.
     pub(super) fn lose_waiting(&mut self, kept: u64) {
         self.lost_batches += self.waiting() - kept;
         (0..kept).for_each(|_| self.settle_one());
@@ -147,11 +147,11 @@ impl Platter {
         (self.broken, self.fail_next) = (None, false);
     }
 
-    /// Loses everything after the stamp `kept`.
+    /// Discards all writes after version `kept`.
     pub(super) fn fall_back(&mut self, kept: u64) {
         if kept < self.stamp {
             self.lost_batches += self.stamp - kept;
-            // What came before a write that is lost is not known any more.
+            // After a lost write, the previous values are unknown.
             self.previous.clear();
             for held in self.values.values_mut() {
                 held.retain(|(stamp, _)| *stamp <= kept);
@@ -161,7 +161,7 @@ impl Platter {
         (self.stamp, self.durable) = (kept, kept);
     }
 
-    /// Empties the disk. The stamps go on, so that a view of before sees nothing new.
+    /// Erases the disk. Versions keep counting, so an older view sees no new data.
     pub(super) fn wipe(&mut self) {
         self.lose_waiting(0);
         self.values.clear();
@@ -173,13 +173,13 @@ impl Platter {
         self.durable = self.stamp;
     }
 
-    /// Keeps what is visible now for a view. Its stamp.
+    /// Pins the current version for a view, and returns it.
     pub(super) fn pin(&mut self) -> u64 {
         *self.pins.entry(self.stamp).or_default() += 1;
         self.stamp
     }
 
-    /// Lets a view go.
+    /// Releases a pinned view.
     pub(super) fn unpin(&mut self, stamp: u64) {
         let Some(count) = self.pins.get_mut(&stamp) else { return };
         *count -= 1;
@@ -188,7 +188,7 @@ impl Platter {
         }
     }
 
-    /// The value as of `stamp`, checksum compared.
+    /// The value at `version`. Fails if its checksum is bad.
     pub(super) fn read(&self, stamp: u64, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
         let key = (space, Bytes::copy_from_slice(key));
         let value = self.values.get(&key).and_then(|held| as_of(held, stamp));
@@ -198,7 +198,7 @@ impl Platter {
         Ok(value)
     }
 
-    /// Pairs as of `stamp`, checksums compared.
+    /// The pairs at `version`. Fails if a checksum is bad.
     pub(super) fn scan(
         &self,
         stamp: u64,
@@ -215,7 +215,7 @@ impl Platter {
         Ok(pairs)
     }
 
-    /// Pairs as of `stamp`, as they lie there.
+    /// The pairs at `version`, without checksum checks.
     pub(super) fn pairs(&self, stamp: u64, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Vec<Pair> {
         let from = Bound::Included((space, Bytes::copy_from_slice(from)));
         let inside = |key: &Bytes| to.is_none_or(|to| key[..] < *to);
@@ -224,7 +224,7 @@ impl Platter {
     }
 }
 
-/// Whether the node has hashes of its own over what is in the space. Over the others stand RocksDB's checksums alone.
+/// True if the node keeps its own hashes of this space. The other spaces have only RocksDB's checksums.
 pub(super) fn is_raw(space: Space) -> bool {
     match space {
         Space::Records | Space::Machine | Space::RecordsOdd | Space::MachineOdd => true,
@@ -232,12 +232,12 @@ pub(super) fn is_raw(space: Space) -> bool {
     }
 }
 
-/// Whether a batch says that no snapshot is being taken in any more: it is the state now, or nothing.
+/// True if this change ends the staging of a snapshot, which was either installed or discarded.
 fn ends_taking_in(change: &Change) -> bool {
     matches!(change, Change::Delete(Space::Raft, key) if key[..] == *b"staged")
 }
 
-/// Whether a batch takes room.
+/// True if the batch needs free space.
 fn grows(batch: &Batch) -> bool {
     batch.0.iter().any(|change| matches!(change, Change::Put(..)))
 }

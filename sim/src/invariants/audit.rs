@@ -1,9 +1,10 @@
-//! Every answer has a page of its own (looked at by the door, the moment it is handed over), pages stay once they are
-//! durable, and every book verifies, file after file, whatever crashes cut off.
+//! Checks the audit logs. Every response has its own audit record, which is checked when the response leaves the node.
+//! Durable records stay. Every log verifies across all its files, whatever crashes have cut off.
 //!
-//! What must stay, of one node's book, is everything up to the highest page of which one of these is known: an answer of
-//! a node that syncs before it answers rested on it; a signed head in the ledger covers it; it was seen in the synced
-//! part of a file. And where nothing hinders a node, what an answer rested on is synced within [`SYNCED_WITHIN`].
+//! A node's log must keep all records up to the highest one that is known to be durable. That is known if a strict
+//! node, which syncs before it responds, has responded with it; if a signed head in the ledger covers it; or if it was
+//! seen in the synced part of a file. While no fault slows a node, the record of a response must be synced within
+//! [`SYNC_DELAY_MAX`].
 
 use super::{Board, Invariant};
 use crate::disk::SimDisk;
@@ -17,75 +18,75 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest that a page waits to be synced where nothing hinders its node: 100 ms by the node's promise, a sync that is
-/// under way, and one that follows, of 100 ms each in the worst of usual weather; and room.
+/// Longest time until a record is synced on a node that no fault slows: the node's own 100 ms, a sync in flight and the
+/// next one at up to 100 ms each, and a margin.
 pub const SYNCED_WITHIN: Duration = Duration::from_secs(1);
 /// What an audit file's name begins with.
 const PREFIX: &str = "audit-";
-/// What a frame's hash begins with, and the kind of frame that a page is (docs/formats.md).
+/// The domain of a frame's hash, followed by the frame kind of a record (docs/formats.md).
 const PAGE_DOMAIN: &[u8] = b"claviger/v1/book\0\x02";
 
-/// Keeps pages in mind, and verifies books.
+/// Tracks the audit records of responses, and verifies the audit logs.
 pub struct Audit {
     board: Arc<Board>,
     sealed_records: Mutex<BTreeMap<NodeId, Kept>>,
 }
 
-/// An answer, as the door hands it over.
+/// A response at the moment when it leaves a node.
 #[derive(Clone, Copy)]
 pub struct Answered<'a> {
-    /// Who answers.
+    /// The responding node.
     pub node: NodeId,
-    /// In which life.
+    /// The node's incarnation.
     pub life: u64,
-    /// Who asked.
+    /// The caller.
     pub caller: &'a Identity,
-    /// What.
+    /// The requested operation.
     pub operation: Operation,
-    /// What came of it.
+    /// The outcome of the call.
     pub outcome: OutcomeWord,
-    /// Whether the node syncs a page before it answers.
+    /// Whether the node syncs the record before it responds.
     pub strict: bool,
-    /// When it is handed over, since the start of the run.
+    /// When the response leaves, since the start of the run.
     pub at: Duration,
 }
 
-/// A node that is on, and its disk, when it is looked at.
+/// A running node and its disk, at the moment of a check.
 #[derive(Clone, Copy)]
 pub struct Looked<'a> {
-    /// Which node.
+    /// The node.
     pub node: NodeId,
-    /// Its life.
+    /// Its incarnation.
     pub life: u64,
-    /// What it signs with.
+    /// The key that verifies its signatures.
     pub key: &'a VerifyingKey,
-    /// Where its book lies.
+    /// The disk with its audit log.
     pub disk: &'a SimDisk,
-    /// Whether it can write no pages any more.
+    /// True if it can no longer write audit records.
     pub failed: bool,
     /// When, since the start of the run.
     pub at: Duration,
 }
 
-/// What is known of one node's book.
+/// What the checker knows about one node's audit log.
 #[derive(Default)]
 struct Kept {
-    /// Its disk was wiped or damaged: nothing is asked of it any more.
+    /// True if its disk was wiped or corrupted. The log is then no longer checked.
     excused: bool,
     life: u64,
-    /// Pages that answers rested on: each on one of its own, or on one that counts as many.
+    /// The records that responses have claimed, by number.
     rested: BTreeMap<u64, Rested>,
-    /// Every page up to this number must be there from now on; and why.
+    /// Every record up to this number must exist from now on, and the reason for that.
     durable: u64,
     why: &'static str,
-    /// The newest head that the ledger had of it.
+    /// The newest signed head of this log in the ledger.
     head: Option<SignedHead>,
-    /// The number of the newest head that was heard of.
+    /// The record number of the newest head that was observed.
     headed: u64,
-    /// Every page that was found durable, in order from number 1.
+    /// Every record that was seen durable, in order from number 1.
     found: Vec<Found>,
     reading: Option<Reading>,
-    /// What hinders the node now, and until when what ended may still be felt.
+    /// The number of active faults that slow the node, and until when ended faults may still delay its syncs.
     hindrances: u64,
     hindered_until: Duration,
 }
@@ -93,18 +94,18 @@ struct Kept {
 struct Rested {
     page: Digest,
     at: Duration,
-    /// Answers that rest on it: at most as many as it counts.
+    /// The responses that have claimed it: at most the record's count.
     answers: u64,
 }
 
-/// A page that was found: its digest, and its hash in the chain.
+/// A record that was seen durable: its digest, and its hash in the chain.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Found {
     page: Digest,
     chained: Digest,
 }
 
-/// How far the durable part of a book was read in one life.
+/// How far the durable part of a log was read in one incarnation.
 struct Reading {
     reader: AuditLogReader,
     file: String,
@@ -114,35 +115,36 @@ struct Reading {
 }
 
 impl Audit {
-    /// No book yet.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         Audit { board, sealed_records: Mutex::default() }
     }
 
-    /// A node begins another life. Told before anything of that life is: its first pages may have the numbers of those that the last life lost.
+    /// Records a new incarnation of a node. Call it before any other event of that incarnation: its first records may
+    /// reuse the numbers of lost ones.
     pub fn begins(&self, node: NodeId, life: u64) {
         self.sealed_records.lock().entry(node).or_default().live(life);
     }
 
-    /// An answer is handed over: one of `pages`, those that were written since it was asked for, is its own.
+    /// Checks that a response has its own record among `records`, which were written since its request arrived.
     pub fn answered(&self, answer: &Answered<'_>, pages: &[AuditRecord]) {
         let rested = self.sealed_records.lock().entry(answer.node).or_default().rest(answer, pages);
         let Answered { node, caller, operation, outcome, .. } = answer;
         self.board.expect(Invariant::Audit, rested, || {
-            format!("node {node} answered {operation:?} of {caller} ({outcome}) without a page of its own")
+            format!("node {node} answered {operation:?} of {caller} ({outcome}) without an audit record of its own")
         });
     }
 
-    /// So many items of an answer that is handed over, alike in operation and outcome: pages of `pages` count them.
+    /// Checks that `records` cover `count` items of a response, all with the same operation and outcome.
     pub fn items_answered(&self, answer: &Answered<'_>, count: u64, pages: &[AuditRecord]) {
         let counted = self.sealed_records.lock().entry(answer.node).or_default().rest_items(answer, count, pages);
         let Answered { node, caller, operation, outcome, .. } = answer;
         self.board.expect(Invariant::Audit, counted >= count, || {
-            format!("node {node} answered {count} items of {operation:?} of {caller} ({outcome}), and {counted} are in pages")
+            format!("node {node} answered {count} items of {operation:?} of {caller} ({outcome}), but audit records cover only {counted}")
         });
     }
 
-    /// The ledger has this head of a node's book: what it covers was synced before.
+    /// Checks a signed head that the ledger holds. The records that it covers must be durable.
     pub fn head(&self, head: &SignedHead, key: &VerifyingKey) {
         let node = head.head.node;
         {
@@ -152,33 +154,33 @@ impl Audit {
                 return;
             }
             (kept.head, kept.headed) = (Some(*head), head.head.number);
-            kept.must_keep(head.head.number, "the ledger has a head that covers it");
+            kept.must_keep(head.head.number, "a head in the ledger covers it");
         }
         let good = head.verify(key);
         self.board
             .expect(Invariant::Audit, good, || format!("the ledger has a head of node {node} that it did not sign"));
     }
 
-    /// Looks at the durable part of a node's book, as far as it was not looked at in this life.
+    /// Checks the durable part of a node's log, from where the last check in this incarnation stopped.
     pub fn look(&self, looked: &Looked<'_>) {
         let wrong = self.sealed_records.lock().entry(looked.node).or_default().look(looked);
         self.board.checked(Invariant::Audit);
         for what in wrong {
-            self.board.broke(Invariant::Audit, format!("the book of node {}: {what}", looked.node));
+            self.board.broke(Invariant::Audit, format!("the audit log of node {}: {what}", looked.node));
         }
     }
 
-    /// A node's disk was taken from it, or damaged: nothing is asked of its book any more.
+    /// Stops checking a node's log, because its disk was wiped or corrupted.
     pub fn excuse(&self, node: NodeId) {
         self.sealed_records.lock().entry(node).or_default().excused = true;
     }
 
-    /// Something begins to hinder a node: its syncs may come late.
+    /// Records the start of a fault that may delay a node's syncs.
     pub fn hinder(&self, node: NodeId) {
         self.sealed_records.lock().entry(node).or_default().hindrances += 1;
     }
 
-    /// It ends. Until `felt`, since the start of the run, syncs may come late of it.
+    /// Records the end of such a fault. It may still delay syncs until `until`, since the start of the run.
     pub fn relieve(&self, node: NodeId, felt: Duration) {
         let mut sealed_records = self.sealed_records.lock();
         let kept = sealed_records.entry(node).or_default();
@@ -186,20 +188,22 @@ impl Audit {
         kept.hindered_until = kept.hindered_until.max(felt);
     }
 
-    /// Nothing hinders anybody any more, and is felt until then.
+    /// Records the end of all such faults. They may still delay syncs until `until`.
     pub fn relieve_all(&self, felt: Duration) {
         for kept in self.sealed_records.lock().values_mut() {
             (kept.hindrances, kept.hindered_until) = (0, kept.hindered_until.max(felt));
         }
     }
 
-    /// A book that a fault has changed must not verify.
+    /// Checks that a log which a fault has changed fails verification.
     pub fn changed_book(&self, node: NodeId, files: &[(String, Vec<u8>)], key: &VerifyingKey) {
         let refused = read(&sorted(files), key).is_err();
-        self.board.expect(Invariant::Audit, refused, || format!("the book of node {node} was changed, and verifies"));
+        self.board.expect(Invariant::Audit, refused, || {
+            format!("the audit log of node {node} was changed, but still verifies")
+        });
     }
 
-    /// A node's files as they lie on its disk, in any order. How many pages there are.
+    /// Verifies a node's whole log, from its files in any order. Returns the number of records.
     pub fn audit_log(&self, node: NodeId, files: &[(String, Vec<u8>)], key: &VerifyingKey) -> u64 {
         match read(&sorted(files), key) {
             Ok(pages) => {
@@ -207,7 +211,7 @@ impl Audit {
                 pages
             }
             Err(why) => {
-                self.board.broke(Invariant::Audit, format!("the book of node {node}: {why}"));
+                self.board.broke(Invariant::Audit, format!("the audit log of node {node}: {why}"));
                 0
             }
         }
@@ -215,14 +219,15 @@ impl Audit {
 }
 
 impl Kept {
-    /// Finds the first page that can be the answer's own, and on which fewer answers rest than it counts. Where each has one of
-    /// its own, whoever is handed over first may take another's: there is one left for that one, and no newer one was taken than
-    /// the newest of theirs, which is as durable.
+    /// Claims the first record that matches the response and has fewer claims than its count. An earlier response may
+    /// claim the record of a later one. That is harmless: a record is left for the later one, and no claimed record is
+    /// newer than the newest of their own, which is just as durable.
     fn rest(&mut self, answer: &Answered<'_>, pages: &[AuditRecord]) -> bool {
         self.rest_items(answer, 1, pages) == 1
     }
 
-    /// As [`Kept::rest`], for items that are alike, on as many pages as it takes. How many of them these count.
+    /// As [`AuditLogModel::claim_record`], for `count` equal items, on as many records as needed. Returns how many
+    /// items are covered.
     fn rest_items(&mut self, answer: &Answered<'_>, count: u64, pages: &[AuditRecord]) -> u64 {
         self.live(answer.life);
         let fits = |page: &&AuditRecord| {
@@ -241,13 +246,13 @@ impl Kept {
             rested.answers += more;
             counted += more;
             if more > 0 && answer.strict && !self.excused {
-                self.must_keep(page.number, "an answer rests on it that was to wait until it is synced");
+                self.must_keep(page.number, "a strict response depends on it");
             }
         }
         counted
     }
 
-    /// Another life goes on with what is durable.
+    /// Starts a new incarnation, unless this one is current. Only durable records carry over.
     fn live(&mut self, life: u64) {
         if self.life == life {
             return;
@@ -272,26 +277,26 @@ impl Kept {
         let mut reading = self.reading.take().unwrap_or_else(|| Reading::begin(looked.key));
         let mut wrong = Vec::new();
         let read = reading.read_on(looked.disk, &mut |page, chained| wrong.extend(self.find(&page, chained)));
-        // Told once: nothing that comes after it can be read.
+        // Report this only once: nothing after the error can be read.
         self.excused |= read.is_err();
         wrong.extend(read.err().map(|why| why.to_string()));
         wrong.extend(self.lost(reading.pages));
         wrong.extend(self.late(reading.pages, looked));
         wrong.extend(self.contradicted());
-        self.must_keep(reading.pages, "it was found synced");
+        self.must_keep(reading.pages, "it was seen synced");
         self.reading = Some(reading);
         wrong
     }
 
-    /// A page was found. What is wrong with it.
+    /// Checks a record that was read from the disk. Returns the problem, if there is one.
     fn find(&mut self, page: &AuditRecord, chained: Digest) -> Option<String> {
         let (number, found) = (page.number, Found { page: digest(page), chained });
         let rested = self.rested.get(&number).is_some_and(|rested| rested.page != found.page);
         let known = self.found.len() as u64;
         match self.found.get(number as usize - 1).copied() {
-            Some(before) if before != found => Some(format!("page {number} is not what it was")),
-            None if number > known + 1 => Some(format!("page {number} follows page {known}")),
-            Some(_) | None if rested => Some(format!("page {number} is not the one that an answer rested on")),
+            Some(before) if before != found => Some(format!("record {number} has changed")),
+            None if number > known + 1 => Some(format!("record {number} follows record {known}")),
+            Some(_) | None if rested => Some(format!("record {number} is not the one that a response claimed")),
             Some(_) => None,
             None => {
                 self.found.push(found);
@@ -300,7 +305,7 @@ impl Kept {
         }
     }
 
-    /// What is gone although it was durable: told once.
+    /// Reports, once, that durable records are missing.
     fn lost(&mut self, pages: u64) -> Option<String> {
         let (durable, why) = (self.durable, self.why);
         if pages >= durable {
@@ -309,10 +314,10 @@ impl Kept {
         (self.durable, self.head) = (pages, None);
         self.found.truncate(pages as usize);
         self.rested.retain(|number, _| *number <= pages);
-        Some(format!("{pages} pages are durable, and page {durable} was to be: {why}"))
+        Some(format!("{pages} records are durable, but record {durable} must be: {why}"))
     }
 
-    /// What was to be synced by now: told once.
+    /// Reports, once, a record that should be synced by now.
     fn late(&mut self, pages: u64, looked: &Looked<'_>) -> Option<String> {
         if looked.failed || self.hindrances > 0 {
             return None;
@@ -321,10 +326,10 @@ impl Kept {
         let is_late = |rested: &Rested| rested.at >= free && looked.at.saturating_sub(rested.at) > SYNCED_WITHIN;
         let number = self.rested.range(pages + 1..).find(|(_, rested)| is_late(rested)).map(|(number, _)| *number)?;
         let rested = self.rested.remove(&number)?;
-        Some(format!("page {number} is not synced {:?} after an answer rested on it", looked.at - rested.at))
+        Some(format!("record {number} is not synced {:?} after its response", looked.at - rested.at))
     }
 
-    /// Whether the head that the ledger has says something else than the pages: told once.
+    /// Reports, once, that the head in the ledger contradicts the records.
     fn contradicted(&mut self) -> Option<String> {
         let head = self.head?.head;
         let found = self.found.get(usize::try_from(head.number).ok()?.checked_sub(1)?)?;
@@ -332,7 +337,7 @@ impl Kept {
             return None;
         }
         self.head = None;
-        Some(format!("the ledger's head of page {} says something else than the pages", head.number))
+        Some(format!("the ledger's head of record {} contradicts the audit log", head.number))
     }
 }
 
@@ -342,8 +347,8 @@ impl Reading {
         Reading { reader: AuditLogReader::new(*key, None), file, offset: 0, pages: 0, chained }
     }
 
-    /// Reads whatever is durable by now, page by page, each with its hash in the chain. Behind a file that is not synced
-    /// to its end nothing is durable: a start would cut it off there.
+    /// Reads the records that have become durable, each with its hash in the chain. Nothing is durable after a file
+    /// that is not synced to its end, because a restart would cut the log there.
     fn read_on(&mut self, disk: &SimDisk, each: &mut dyn FnMut(AuditRecord, Digest)) -> Result<(), AuditLogBroken> {
         for synced in disk.synced_from(PREFIX, &self.file, self.offset) {
             if synced.name != self.file {

@@ -1,5 +1,5 @@
-//! Every ciphertext that was ever returned opens on every unsealed node from then on, to its plaintext, with its context
-//! only.
+//! Checks that every ciphertext that was ever returned decrypts to its plaintext on every open node, and only with its
+//! context.
 
 use super::{Board, Invariant};
 use crate::dice::Dice;
@@ -9,28 +9,28 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A ciphertext that somebody has.
+/// A ciphertext that a client has received.
 #[derive(Clone, Debug)]
 pub struct Kept {
-    /// Of which key, by the run's number.
+    /// The key's number in this run.
     pub key: u64,
     /// The version that encrypted.
     pub version: u32,
     /// The ciphertext.
     pub ciphertext: Vec<u8>,
-    /// What it must open to.
+    /// The expected plaintext.
     pub plaintext: Vec<u8>,
-    /// The context, as a value of one pair; none for no pairs.
+    /// The value of the context's only pair. None for an empty context.
     pub context: Option<String>,
-    /// The revision that its answer carried.
+    /// The revision of the response.
     pub revision: u64,
 }
 
-/// Keeps ciphertexts, and judges what comes of decrypting them.
+/// Stores ciphertexts, and checks the results of decrypting them.
 pub struct Ciphertexts {
     board: Arc<Board>,
     kept: Mutex<Vec<Kept>>,
-    /// The newest of those that are streams.
+    /// The newest stream ciphertexts.
     streams: Mutex<VecDeque<Kept>>,
 }
 
@@ -38,17 +38,17 @@ pub struct Ciphertexts {
 const STREAMS_KEPT_MAX: usize = 32;
 
 impl Ciphertexts {
-    /// None yet.
+    /// A checker without ciphertexts.
     pub fn new(board: Arc<Board>) -> Self {
         Ciphertexts { board, kept: Mutex::default(), streams: Mutex::default() }
     }
 
-    /// Keeps one.
+    /// Stores a ciphertext.
     pub fn keep(&self, kept: Kept) {
         self.kept.lock().push(kept);
     }
 
-    /// One of a key's, the newer ones likelier; none while there are none.
+    /// A random ciphertext of a key, with a bias to newer ones. None if it has none.
     pub fn some(&self, key: u64, dice: &Dice) -> Option<Kept> {
         let kept = self.kept.lock();
         let of_key: Vec<&Kept> = kept.iter().filter(|k| k.key == key).collect();
@@ -57,7 +57,7 @@ impl Ciphertexts {
         dice.pick(among).map(|kept| (*kept).clone())
     }
 
-    /// Keeps one that is a stream.
+    /// Stores a stream ciphertext.
     pub fn keep_stream(&self, kept: Kept) {
         let mut streams = self.streams.lock();
         streams.push_back(kept);
@@ -66,31 +66,31 @@ impl Ciphertexts {
         }
     }
 
-    /// One of a key's that is a stream; none while there are none.
+    /// A random stream ciphertext of a key. None if it has none.
     pub fn some_stream(&self, key: u64, dice: &Dice) -> Option<Kept> {
         let streams = self.streams.lock();
         let of_key: Vec<&Kept> = streams.iter().filter(|kept| kept.key == key).collect();
         dice.pick(&of_key).map(|kept| (*kept).clone())
     }
 
-    /// What came of decrypting a stream that was cut, or whose chunks were put otherwise: it may not end as if it were whole.
+    /// Checks that a truncated or reordered stream did not decrypt as complete.
     pub fn spoiled(&self, node: NodeId, kept: &Kept, whole: bool) {
         self.board.expect(Invariant::Ciphertexts, !whole, || {
             format!(
-                "a stream of key {} version {} that was changed passed for whole on node {node}",
+                "a stream of key {} version {} was tampered with, but decrypted as complete on node {node}",
                 kept.key, kept.version
             )
         });
     }
 
-    /// At most `count`, spread over all.
+    /// At most `count` ciphertexts, evenly spread over all.
     pub fn spread(&self, count: usize) -> Vec<Kept> {
         let kept = self.kept.lock();
         let step = kept.len().div_ceil(count.max(1)).max(1);
         kept.iter().step_by(step).cloned().collect()
     }
 
-    /// What came of decrypting one in its own context, under a reading no older than its answer.
+    /// Checks a decryption with the right context, at a revision no older than that of the encryption.
     pub fn opened(&self, node: NodeId, kept: &Kept, answer: &Result<Vec<u8>, Error>) {
         let good = match answer {
             Ok(plaintext) => *plaintext == kept.plaintext,
@@ -103,7 +103,7 @@ impl Ciphertexts {
         });
     }
 
-    /// What came of decrypting one in another context.
+    /// Checks that a decryption with a wrong context failed.
     pub fn opened_elsewhere(&self, node: NodeId, kept: &Kept, answer: &Result<Vec<u8>, Error>) {
         if matches!(
             answer,
@@ -112,7 +112,7 @@ impl Ciphertexts {
             return;
         }
         self.board.expect(Invariant::Ciphertexts, answer.is_err(), || {
-            format!("a ciphertext of key {} opened in another context on node {node}", kept.key)
+            format!("a ciphertext of key {} decrypted with a wrong context on node {node}", kept.key)
         });
     }
 }

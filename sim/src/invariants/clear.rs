@@ -1,34 +1,34 @@
-//! No record, file or frame holds a secret in the clear: canaries are planted among the secrets, and looked for.
+//! Checks that no record, file or frame holds a secret in the clear, by scanning them for canaries.
 //!
-//! A canary is a secret that no other bytes hold by chance. Most are known before they could be seen anywhere. Those that a
-//! node draws are learned a while after: what passed between nodes just before is looked at again for them.
+//! A canary is a secret that is too long to occur by chance. Most are registered before they could appear anywhere.
+//! Those that a node generates are learned later, so recent traffic between nodes is scanned again for them.
 
 use super::{Board, Invariant};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Canaries that are shorter are not watched: other bytes would hold them by chance.
+/// Shorter secrets are not watched, because they could occur by chance.
 pub const CANARY_BYTES_MIN: usize = 12;
-/// Canaries that are watched briefly, at most: the oldest go first.
+/// Most short-lived canaries. The oldest are evicted first.
 pub const BRIEF_MAX: usize = 4_000;
 
-/// What must be seen nowhere.
+/// Scans bytes for known secrets.
 pub struct Clear {
     board: Arc<Board>,
     canaries: Mutex<Canaries>,
 }
 
-/// The secrets, by how they begin. A bit for each beginning says quickly that there is none here.
+/// The secrets, indexed by their first bytes. A bit set over these prefixes rules out most positions quickly.
 struct Canaries {
     by_head: BTreeMap<[u8; HEAD_BYTES], Vec<Canary>>,
     bits: Vec<u64>,
-    /// Those that are watched briefly, oldest first.
+    /// The short-lived canaries, oldest first.
     brief: VecDeque<Vec<u8>>,
-    /// What passed lately, and where.
+    /// Recent traffic, each piece with its location.
     recent: VecDeque<(String, Vec<u8>)>,
     recent_bytes: usize,
-    /// What was told already: which canary, and where.
+    /// The leaks that were reported already: canary and location.
     told: BTreeSet<(String, String)>,
 }
 
@@ -39,23 +39,23 @@ struct Canary {
 
 const HEAD_BYTES: usize = 4;
 const BITS_LOG2: u32 = 20;
-/// What passed that is kept, at most.
+/// Most bytes of recent traffic that are kept.
 const RECENT_BYTES_MAX: usize = 512 << 10;
-/// What is longer is not kept: a snapshot would drive out everything else.
+/// Longer pieces are not kept: a snapshot would evict everything else.
 const RECENT_ONE_BYTES_MAX: usize = 64 << 10;
 
 impl Clear {
-    /// Watches for nothing yet.
+    /// A checker without canaries.
     pub fn new(board: Arc<Board>) -> Self {
         Clear { board, canaries: Mutex::new(Canaries::new()) }
     }
 
-    /// Watches for a secret from here on, unless it is too short. `what` is how it is called when it is found.
+    /// Watches for a secret from now on, unless it is too short. `label` names it in a violation.
     pub fn watch(&self, what: &str, secret: &[u8]) {
         self.canaries.lock().add(what, secret);
     }
 
-    /// Watches for a secret until [`BRIEF_MAX`] others came after it.
+    /// Watches for a secret until [`SHORT_LIVED_MAX`] newer ones have been added.
     pub fn watch_briefly(&self, what: &str, secret: &[u8]) {
         let mut canaries = self.canaries.lock();
         if canaries.add(what, secret) {
@@ -66,7 +66,7 @@ impl Clear {
         }
     }
 
-    /// Watches for secrets that may have been about for a while, and looks again at what passed lately.
+    /// Watches for secrets that may have existed for a while, and scans recent traffic again.
     pub fn watch_late<S: AsRef<[u8]>>(&self, secrets: impl IntoIterator<Item = (String, S)>) {
         let found = {
             let mut canaries = self.canaries.lock();
@@ -76,13 +76,13 @@ impl Clear {
         self.tell(found);
     }
 
-    /// Looks for every secret in what passes at `place`, and keeps it for a while, for secrets that are learned late.
+    /// Scans traffic for all secrets, and keeps it for a while, for secrets that are learned later.
     pub fn pass(&self, place: &str, bytes: &[u8]) {
         self.canaries.lock().keep(place, bytes);
         self.look(place, bytes);
     }
 
-    /// Looks for every secret in what lies at `place`.
+    /// Scans bytes for all secrets.
     pub fn look(&self, place: &str, bytes: &[u8]) {
         let found = {
             let canaries = self.canaries.lock();
@@ -99,7 +99,7 @@ impl Clear {
         for (what, place) in found {
             let new = self.canaries.lock().told.insert((what.clone(), place.clone()));
             if new {
-                self.board.broke(Invariant::Clear, format!("{what} stands in the clear in {place}"));
+                self.board.broke(Invariant::Clear, format!("{what} appears in the clear in {place}"));
             }
         }
     }
@@ -112,7 +112,7 @@ impl Canaries {
         Canaries { by_head, bits, brief, recent, recent_bytes: 0, told }
     }
 
-    /// Whether it is a new one.
+    /// Adds a canary. True if it is new and long enough.
     fn add(&mut self, what: &str, secret: &[u8]) -> bool {
         let Some(head) = secret.first_chunk().filter(|_| secret.len() >= CANARY_BYTES_MIN) else { return false };
         let (word, mask) = bit(*head);
@@ -125,7 +125,7 @@ impl Canaries {
         new
     }
 
-    /// Watches no longer for the oldest of the brief ones. Its bit stays: another may have the same.
+    /// Evicts the oldest short-lived canary. Its bit stays set, because another canary may share it.
     fn let_go(&mut self) {
         let Some(secret) = self.brief.pop_front() else { return };
         let Some(head) = secret.first_chunk::<HEAD_BYTES>() else { return };
@@ -146,7 +146,7 @@ impl Canaries {
         }
     }
 
-    /// What is found in what passed lately, and where.
+    /// The canaries in recent traffic, each with its location.
     fn find_again(&self) -> Vec<(String, String)> {
         let found = self.recent.iter().map(|(place, bytes)| (place, self.find(bytes)));
         found.flat_map(|(place, whats)| whats.into_iter().map(|what| (what, place.clone()))).collect()
@@ -166,7 +166,7 @@ impl Canaries {
     }
 }
 
-/// Which word and which bit of it stand for a beginning (Knuth's multiplicative hash).
+/// The word and the bit for a prefix in the bit set (Knuth's multiplicative hash).
 fn bit(head: [u8; HEAD_BYTES]) -> (usize, u64) {
     let hash = u32::from_be_bytes(head).wrapping_mul(2_654_435_769) >> (32 - BITS_LOG2);
     ((hash >> 6) as usize, 1 << (hash & 63))
@@ -200,7 +200,7 @@ mod tests {
         for at in [0, 1, 7, 4_000] {
             let mut bytes = vec![b'c'; at];
             bytes.extend_from_slice(SECRETS[1]);
-            assert_eq!(found(&bytes), ["two stands in the clear in a frame"]);
+            assert_eq!(found(&bytes), ["two appears in the clear in a frame"]);
             bytes.push(0);
             assert_eq!(found(&bytes).len(), 1);
         }

@@ -1,4 +1,4 @@
-//! Nothing forged is applied: transactions that a stranger made up leave no outcome and no record on any node.
+//! Checks that no forged transaction is applied: it leaves no outcome and no record on any node.
 
 use super::{Board, Invariant};
 use claviger_core::name::{NodeId, TxnId};
@@ -8,31 +8,32 @@ use claviger_ledger::LedgerView;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Remembers what was forged.
+/// Remembers the forged transactions.
 pub struct Forged {
     board: Arc<Board>,
     made_up: Mutex<Vec<(TxnId, RecordKey)>>,
-    /// Signed with a key of the cluster's own that was renewed before.
+    /// Transactions signed with a transaction key that the cluster has since rotated.
     outdated: Mutex<Vec<(TxnId, RecordKey)>>,
 }
 
 impl Forged {
-    /// Nothing forged yet.
+    /// A checker that knows no forgeries yet.
     pub fn new(board: Arc<Board>) -> Self {
         Forged { board, made_up: Mutex::default(), outdated: Mutex::default() }
     }
 
-    /// Somebody sends this, signed with a transaction key that was renewed before: it may be refused, and not be accepted.
+    /// Registers a transaction that is signed with a rotated transaction key. It may be refused, but must not be
+    /// accepted.
     pub fn outdated(&self, id: TxnId, record: RecordKey) {
         self.outdated.lock().push((id, record));
     }
 
-    /// A stranger sends this, unsigned by the cluster.
+    /// Registers a transaction that the attacker sends without the cluster's signature.
     pub fn made_up(&self, id: TxnId, record: RecordKey) {
         self.made_up.lock().push((id, record));
     }
 
-    /// Looks for all of it on a node.
+    /// Checks that a node has applied none of them.
     pub fn look(&self, node: NodeId, view: &LedgerView, outcome: impl Fn(&TxnId) -> Option<Outcome>) {
         for (id, record) in &*self.made_up.lock() {
             self.found(node, id, outcome(id).is_some() || view.version(record) > 0);

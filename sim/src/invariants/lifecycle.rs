@@ -1,4 +1,5 @@
-//! Rotation by schedule happens once in a period. A version is not destroyed early, and never opens afterwards.
+//! Checks that a scheduled rotation happens at most once per period, that no version is destroyed early, and that a
+//! destroyed version never decrypts.
 
 use super::{Board, Invariant};
 use claviger_core::key::KeyRecord;
@@ -25,12 +26,13 @@ impl Lifecycle {
         self.wrong_clocks.lock().insert(node);
     }
 
-    /// True time is promised only while the clocks of most voters are right.
+    /// The bounds in true time hold only while the clocks of most voters are right.
     fn most_clocks_are_right(&self) -> bool {
         self.wrong_clocks.lock().len() <= 1
     }
 
-    /// A key that is never rotated by hand. `age`: true time since it was first asked for.
+    /// Checks the versions of a key that only its schedule rotates. `age`: true time since its creation was first
+    /// requested.
     pub fn rotated(&self, key: &KeyRecord, period: Duration, age: Duration) {
         for pair in key.versions.windows(2) {
             let apart = Duration::from_millis(pair[1].created.since_ms(pair[0].created));
@@ -45,7 +47,8 @@ impl Lifecycle {
         }
     }
 
-    /// A node shows a version as destroyed. `waited`: true time since its destruction was first asked for, if it was.
+    /// Checks a version that a node shows as destroyed. `waited`: true time since its destruction was first requested,
+    /// if it was.
     pub fn destroyed(&self, number: u32, has_material: bool, waited: Option<Duration>, wait: Duration) {
         self.board
             .expect(Invariant::Destroyed, !has_material, || format!("destroyed version {number} has its material"));
@@ -55,7 +58,7 @@ impl Lifecycle {
         });
     }
 
-    /// A ciphertext of a destroyed version was sent to a node.
+    /// Checks that a ciphertext of a destroyed version did not decrypt.
     pub fn tried(&self, number: u32, opened: bool) {
         self.board.expect(Invariant::Destroyed, !opened, || format!("destroyed version {number} decrypts"));
     }

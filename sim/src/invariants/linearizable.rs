@@ -1,5 +1,4 @@
-//! The metadata of each key behaves as one register: whatever all clients were told, one key that does one thing after
-//! the other could have told them.
+//! Checks that the history of each key's metadata is linearizable.
 
 use super::{Board, Invariant};
 use crate::history::{Ask, Deed, Seen};
@@ -11,12 +10,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Steps of search for one key, at most.
 const STEPS_MAX: u64 = 3_000_000;
-/// Deeds that are told of a key that is not linearizable, at most.
+/// Most history entries in the message of a violation.
 const TOLD_MAX: usize = 20;
-/// What stands for a label that is absent or no number.
+/// The value for a label that is absent or not a number.
 const NO_LABEL: u32 = u32::MAX;
 
-/// Looks at each key's deeds when all are done.
+/// Checks the history of each key at the end of a run.
 pub struct Linearizable {
     board: Arc<Board>,
     steps_max: u64,
@@ -24,17 +23,17 @@ pub struct Linearizable {
 }
 
 impl Linearizable {
-    /// Has looked at none.
+    /// A checker with the default step limit.
     pub fn new(board: Arc<Board>) -> Self {
         Linearizable::with_steps(board, STEPS_MAX)
     }
 
-    /// Searches at most so many steps for a key.
+    /// A checker that searches at most `steps_max` steps for each key.
     pub fn with_steps(board: Arc<Board>, steps_max: u64) -> Self {
         Linearizable { board, steps_max, gave_up: AtomicU64::new(0) }
     }
 
-    /// Hears of all deeds, once they are all done.
+    /// Checks the complete history of a run.
     pub fn at_the_end(&self, deeds: &[Deed]) {
         let mut by_key: BTreeMap<u64, Vec<&Deed>> = BTreeMap::new();
         for deed in deeds {
@@ -46,7 +45,7 @@ impl Linearizable {
         }
     }
 
-    /// Keys that were too much work. Nothing is known of them.
+    /// The number of keys whose search reached the step limit. Their result is unknown.
     pub fn gave_up(&self) -> u64 {
         self.gave_up.load(Ordering::Relaxed)
     }
@@ -66,14 +65,14 @@ impl Linearizable {
         }
     }
 
-    /// Who did what, up to the first answer that does not fit.
+    /// Lists the key's history up to the first response that cannot be linearized.
     fn tell(&self, key: u64, deeds: &[&Deed]) -> String {
         let mut ends: Vec<u64> = deeds.iter().filter_map(|deed| Some(deed.ended?.order)).collect();
         ends.sort_unstable();
         let fits = |end: &u64| !matches!(check(&history(deeds, *end), self.steps_max), Verdict::Violated { .. });
         let first = ends.get(ends.partition_point(fits)).copied().unwrap_or(u64::MAX);
         let told: Vec<&&Deed> = deeds.iter().filter(|deed| deed.began.order < first).collect();
-        let mut text = format!("key {key}: in no order could one key have answered all this");
+        let mut text = format!("key {key}: this history is not linearizable");
         for deed in &told[told.len().saturating_sub(TOLD_MAX)..] {
             text.push_str(&line(deed));
         }
@@ -81,13 +80,13 @@ impl Linearizable {
     }
 }
 
-/// The calls about one key as they were known right after the moment `end`.
+/// The calls on one key, as they were known right after the moment `end`.
 fn history(deeds: &[&Deed], end: u64) -> Vec<Call<KeyOp>> {
     let begun = deeds.iter().filter(|deed| deed.began.order < end);
     begun.filter_map(|deed| call(deed, deed.ended.is_some_and(|ended| ended.order <= end))).collect()
 }
 
-/// A deed as a call; none when it says nothing about the key.
+/// Converts a history entry to a call. None if the entry says nothing about the key's state.
 fn call(deed: &Deed, answered: bool) -> Option<Call<KeyOp>> {
     let answer = if answered { &deed.seen } else { &Seen::Unknown };
     let op = match (answer, change(deed.req)) {
@@ -142,7 +141,7 @@ fn line(deed: &Deed) -> String {
     format!("\n  {}..{ended} client {}: {:?} -> {seen}", deed.began.order, deed.client, deed.req)
 }
 
-/// Small deeds and records for the tests of the promises.
+/// History entries and key records for the tests of the checkers.
 #[cfg(test)]
 pub(crate) mod stories {
     use crate::history::{Ask, Deed, Moment, Seen};
@@ -151,12 +150,12 @@ pub(crate) mod stories {
     use claviger_core::time::UnixMs;
     use std::time::Duration;
 
-    /// A moment whose order and milliseconds are the same number.
+    /// A timestamp whose order and milliseconds are the same number.
     pub(crate) fn moment(at: u64) -> Moment {
         Moment { order: at, at: Duration::from_millis(at) }
     }
 
-    /// An enabled key with so many versions.
+    /// An enabled key with `primary` versions.
     pub(crate) fn record(key: u8, primary: u32, label: u32) -> KeyRecord {
         let material = |number: u32| MaterialId([key, number as u8, 0, 0, 0, 0, 0, 7]);
         let version = |number| KeyVersion::new(number, material(number), UnixMs(1));
@@ -180,7 +179,7 @@ pub(crate) mod stories {
         KeyRecord { state: KeyState::Disabled, ..record }
     }
 
-    /// A deed of client 1 about key 1, without attempts.
+    /// A history entry of client 1 for key 1, without attempts.
     pub(crate) fn deed(began: u64, ended: Option<u64>, req: Ask, seen: Seen) -> Deed {
         let (began, ended) = (moment(began), ended.map(moment));
         let left = ended.unwrap_or(moment(1_000_000));
@@ -214,7 +213,7 @@ mod tests {
             deed(13, Some(14), now, encrypted(2)),
             deed(15, Some(16), Ask::Disable, key(disabled(record(1, 3, 5)))),
             deed(17, Some(18), Ask::Decrypt { version: 1, stale_ms: 0 }, Seen::Disabled),
-            // Stale answers, refusals that say nothing and lost reads are nobody's business here.
+            // The checker ignores stale reads, refusals that reveal no state, and reads without a response.
             deed(19, Some(20), Ask::Encrypt { stale_ms: 500 }, encrypted(1)),
             deed(21, Some(22), Ask::Enable, Seen::Denied),
             deed(23, Some(24), Ask::Enable, Seen::NotDone),
@@ -253,7 +252,7 @@ mod tests {
             let mut deeds = honest();
             deeds.extend([deed(30, Some(31), req, seen), deed(40, Some(41), Ask::Get, Seen::NotDone)]);
             let told = broken(&deeds);
-            assert!(told.len() == 1 && told[0].starts_with("key 1: in no order"), "{told:?}");
+            assert!(told.len() == 1 && told[0].starts_with("key 1: this history is not linearizable"), "{told:?}");
             assert!(told[0].contains("30..31 client 1") && !told[0].contains("40..41"), "{told:?}");
         }
     }

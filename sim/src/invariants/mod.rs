@@ -1,5 +1,7 @@
-//! What must be true of every run: one file for each promise. A promise hears what happens, says how often it looked at a
-//! case that could have broken it, and says what is broken; it never changes anything.
+//! The invariants of every run, with one file for each checker. A checker observes events, counts the cases that could
+//! have violated its invariant, and reports violations. It never changes the simulation.
+//!
+//! An *incarnation* is one run of a node's process, from a start to the next crash or stop.
 
 pub mod audit;
 pub mod ciphertexts;
@@ -28,42 +30,43 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What is promised.
+/// A property that must hold in every run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
-    /// What was acknowledged, or observed, survives.
+    /// Data that was acknowledged or observed is never lost.
     Survives,
-    /// The metadata of each key behaves as one register.
+    /// The history of each key's metadata is linearizable.
     Linearizable,
     /// A version number is used once, for one material, and not before it is committed.
     Versions,
-    /// Every ciphertext opens on every unsealed node, to its plaintext, with its context only.
+    /// Every ciphertext decrypts to its plaintext on every open node, and only with its context.
     Ciphertexts,
     /// No two messages share salt and nonce.
     Nonces,
-    /// Nothing works any more once its revocation was acknowledged, in the three ways that `revocation.rs` names.
+    /// A key or right stops working once its revocation is acknowledged, within the three bounds in `revocation.rs`.
     Revocation,
-    /// A sealed node answers nothing of the data plane.
+    /// A sealed node serves no data plane request.
     Sealed,
-    /// Below the threshold nothing opens; at the threshold it does.
+    /// Fewer shares than the threshold never open the cluster, and the threshold always does.
     Threshold,
-    /// A retried request happens once, an unknown outcome never twice.
+    /// A request takes effect at most once, even if it is retried or its outcome is unknown.
     Once,
-    /// Equal state at equal sequence.
+    /// All nodes have the same state at the same revision.
     States,
-    /// A node with another's state is opened only once others agree with it.
+    /// A node that installed a snapshot is opened only after other nodes have confirmed that state.
     Proven,
-    /// One leader a term, logs match and are in order, committed entries never change, vote and term never go back.
+    /// Each leader id has one leader, logs match and are in order, committed entries never change, and vote and term
+    /// never go back.
     Raft,
-    /// Nothing forged is applied.
+    /// No forged transaction is applied.
     Forged,
     /// No record, file or frame holds a secret in the clear.
     Clear,
-    /// Every answer has a page of its own, durable pages stay, and every book verifies.
+    /// Every response has its own audit record, durable records stay, and every audit log verifies.
     Audit,
-    /// Only the roster is listened to.
+    /// Nodes accept frames only from the member list.
     MemberList,
-    /// What waits for approvals is carried out once enough custodians have given theirs.
+    /// A call that needs approval is carried out once enough custodians have approved it.
     Approved,
     /// A key is rotated at most once in each period.
     RotatedOnce,
@@ -71,13 +74,13 @@ pub enum Invariant {
     Destroyed,
     /// No version is destroyed before its waiting period has passed.
     NotEarly,
-    /// The state does not keep what changes leave behind.
+    /// The state does not grow without bound: leftovers of changes are removed.
     Bounded,
-    /// Time never goes back.
+    /// Cluster time and revisions never go back.
     Time,
-    /// When faults end for a quorum the cluster answers again, in bounded time.
+    /// Once a quorum is free of faults, the cluster answers again in bounded time.
     Liveness,
-    /// No node panics, nor ends without a reason that a fault gave it.
+    /// No node panics, returns an internal error, or exits, unless an injected fault explains it.
     Sound,
 }
 
@@ -114,87 +117,88 @@ impl Invariant {
 impl fmt::Display for Invariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Invariant::Survives => "survives",
+            Invariant::Survives => "durability",
             Invariant::Linearizable => "linearizable",
-            Invariant::Versions => "versions",
-            Invariant::Proven => "proven",
-            Invariant::Ciphertexts => "ciphertexts",
-            Invariant::Nonces => "nonces",
+            Invariant::Versions => "unique-versions",
+            Invariant::Proven => "snapshot-trust",
+            Invariant::Ciphertexts => "decryptable",
+            Invariant::Nonces => "unique-nonces",
             Invariant::Revocation => "revocation",
             Invariant::Sealed => "sealed",
             Invariant::Threshold => "threshold",
-            Invariant::Once => "once",
-            Invariant::States => "states",
-            Invariant::Raft => "raft",
-            Invariant::Forged => "forged",
-            Invariant::Clear => "clear",
+            Invariant::Once => "at-most-once",
+            Invariant::States => "state-agreement",
+            Invariant::Raft => "raft-safety",
+            Invariant::Forged => "no-forgery",
+            Invariant::Clear => "no-secret-leak",
             Invariant::Audit => "audit",
-            Invariant::MemberList => "roster",
-            Invariant::Approved => "approved",
+            Invariant::MemberList => "member-list",
+            Invariant::Approved => "approvals",
             Invariant::RotatedOnce => "rotated-once",
             Invariant::Destroyed => "destroyed",
-            Invariant::NotEarly => "not-early",
-            Invariant::Bounded => "bounded",
-            Invariant::Time => "time",
+            Invariant::NotEarly => "destroy-delay",
+            Invariant::Bounded => "bounded-state",
+            Invariant::Time => "monotonic-time",
             Invariant::Liveness => "liveness",
-            Invariant::Sound => "sound",
+            Invariant::Sound => "no-node-failure",
         })
     }
 }
 
-/// A promise that is broken.
+/// One violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
-    /// Which.
+    /// The violated invariant.
     pub invariant: Invariant,
     /// When it was noticed, since the start of the run.
     pub at: Duration,
-    /// What was seen.
+    /// A description of what was observed.
     pub what: String,
 }
 
-/// A share that was dealt, and opens the cluster with as many others as it takes.
+/// A genuine share, as it was dealt to a custodian.
 #[derive(Clone, Copy, Debug)]
 pub struct TrueShare {
-    /// What a header calls the sharing that it is of.
+    /// The digest by which the cluster config names this share's set.
     pub sharing: Digest,
-    /// Shares of it that open.
+    /// How many shares of the set are needed to open the cluster.
     pub threshold: usize,
-    /// x of the share.
+    /// The share's x coordinate.
     pub index: u8,
 }
 
-/// Where all promises say what they found. A broken promise does not end the run: others may break too.
+/// Collects the violations of all invariants, and counts their checks. A violation does not end the run, so others may
+/// follow.
 pub struct Board {
     trace: Arc<Trace>,
     broken: Mutex<Vec<Broken>>,
     checked: Mutex<BTreeMap<Invariant, u64>>,
 }
 
-/// Broken promises that are kept. More say no more.
+/// Most violations that are kept. Further ones add no information.
 const BROKEN_MAX: usize = 200;
 
 impl Board {
-    /// An empty board.
+    /// An empty collection.
     pub fn new(trace: Arc<Trace>) -> Arc<Board> {
         Arc::new(Board { trace, broken: Mutex::default(), checked: Mutex::default() })
     }
 
-    /// Counts a case that could have broken the promise.
+    /// Counts a case that could have violated the invariant.
     pub fn checked(&self, invariant: Invariant) {
         *self.checked.lock().entry(invariant).or_default() += 1;
     }
 
-    /// Says that a promise is broken.
+    /// Reports a violation.
     pub fn broke(&self, invariant: Invariant, what: String) {
-        self.trace.note(0, &format!("BROKEN {invariant}: {what}"));
+        self.trace.note(0, &format!("VIOLATION {invariant}: {what}"));
         let mut broken = self.broken.lock();
         if broken.len() < BROKEN_MAX {
             broken.push(Broken { invariant, at: self.trace.elapsed(), what });
         }
     }
 
-    /// Counts the case, and says that the promise is broken when it is.
+    /// Counts a check, and reports a violation unless `holds`.
     pub fn expect(&self, invariant: Invariant, good: bool, what: impl FnOnce() -> String) {
         self.checked(invariant);
         if !good {
@@ -202,18 +206,18 @@ impl Board {
         }
     }
 
-    /// Everything that is broken so far.
+    /// The violations so far.
     pub fn broken(&self) -> Vec<Broken> {
         self.broken.lock().clone()
     }
 
-    /// How often each promise was checked.
+    /// How often each invariant was checked.
     pub fn counts(&self) -> BTreeMap<Invariant, u64> {
         self.checked.lock().clone()
     }
 }
 
-/// Runs a test with a board, in a world whose time stands.
+/// Runs a test with an empty `Violations`, in a runtime whose time is paused.
 #[cfg(test)]
 pub(crate) fn on_a_board<T>(test: impl FnOnce(Arc<Board>) -> T) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
@@ -223,7 +227,7 @@ pub(crate) fn on_a_board<T>(test: impl FnOnce(Arc<Board>) -> T) -> T {
 
 #[cfg(test)]
 impl TrueShare {
-    /// Of a sharing that two open.
+    /// A share of a set with a threshold of two.
     pub(crate) fn of_two(index: u8) -> TrueShare {
         TrueShare { sharing: Digest([1; 32]), threshold: 2, index }
     }

@@ -1,4 +1,4 @@
-//! No two messages share salt and nonce, whichever node made them, in whichever life, under whichever key.
+//! Checks that no two messages share salt and nonce, across all nodes, incarnations and keys.
 
 use super::{Board, Invariant};
 use claviger_core::ciphertext::CiphertextHeader;
@@ -6,19 +6,19 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Every pair that was ever seen on a ciphertext.
+/// Remembers the salt and nonce of every ciphertext.
 pub struct Nonces {
     board: Arc<Board>,
     seen: Mutex<BTreeSet<([u8; 32], [u8; 12])>>,
 }
 
 impl Nonces {
-    /// Has seen none.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         Nonces { board, seen: Mutex::default() }
     }
 
-    /// Hears of a ciphertext that was made. Not of the same one twice.
+    /// Checks a new ciphertext. Call it only once for each.
     pub fn ciphertext(&self, header: &CiphertextHeader) {
         let new = self.seen.lock().insert((header.salt, header.nonce));
         self.board.expect(Invariant::Nonces, new, || {

@@ -1,4 +1,5 @@
-//! A retried request happens once, and an unknown outcome never twice: no key has more versions than were asked for.
+//! Checks that a request takes effect at most once, even if it is retried or its outcome is unknown: no key has more
+//! versions than were requested.
 
 use super::{Board, Invariant};
 use crate::history::{Ask, Deed, Seen};
@@ -6,31 +7,31 @@ use claviger_core::key::KeyRecord;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Counts each key's changes when all are done.
+/// Counts the changes of each key at the end of a run.
 pub struct Once {
     board: Arc<Board>,
 }
 
-/// What was asked of one key. A deed is one request, however often it was tried.
+/// The changes that were requested for one key. A history entry is one request, however often it was retried.
 #[derive(Default)]
 struct Asked {
     creates_acknowledged: u64,
     /// The new primary of each rotation that was acknowledged.
     rotations_acknowledged: Vec<u32>,
     rotations_unknown: u64,
-    /// Highest version that any answer of a change told of.
+    /// The highest version in the response to any change.
     highest: u32,
-    /// Whether anything was tried twice, or came to nobody knows what.
+    /// True if a request was retried or has an unknown outcome, so that a duplicate was possible.
     tempted: bool,
 }
 
 impl Once {
-    /// Has counted nothing.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         Once { board }
     }
 
-    /// Hears of all deeds, and what became of each key: by the run's number, its record once nothing is under way any more.
+    /// Checks the complete history against `finals`: each key's number, and its record after all requests have ended.
     pub fn at_the_end(&self, deeds: &[Deed], finals: &[(u64, KeyRecord)]) {
         let mut by_key: BTreeMap<u64, Asked> = BTreeMap::new();
         for deed in deeds.iter().filter(|deed| deed.req.changes()) {
@@ -82,16 +83,16 @@ impl Asked {
         }
     }
 
-    /// What was acknowledged to two.
+    /// Describes each result that was acknowledged to two requests.
     fn twice(&self) -> Vec<String> {
         let mut wrong = Vec::new();
         if self.creates_acknowledged > 1 {
-            wrong.push(format!("{} requests were told that they had created it", self.creates_acknowledged));
+            wrong.push(format!("{} creations were acknowledged", self.creates_acknowledged));
         }
         let mut primaries = self.rotations_acknowledged.clone();
         primaries.sort_unstable();
         let same = primaries.array_windows().filter(|[a, b]| a == b);
-        wrong.extend(same.map(|[a, _]| format!("two rotations were told that they had made version {a}")));
+        wrong.extend(same.map(|[a, _]| format!("two rotations were acknowledged with version {a}")));
         wrong
     }
 }
@@ -118,7 +119,7 @@ mod tests {
         ]
     }
 
-    /// Which promises are broken when the key ends with so many versions.
+    /// The violated invariants if the key ends with this many versions.
     fn broken(deeds: &[Deed], versions: u32) -> Vec<Invariant> {
         on_a_board(|board| {
             Once::new(board.clone()).at_the_end(deeds, &[(1, record(1, versions, 5)), (2, record(2, 9, 9))]);
@@ -132,7 +133,7 @@ mod tests {
         assert_eq!(broken(&honest(), 3), []);
         assert_eq!(broken(&honest()[..5], 2), [], "the unknown one never happened");
         assert_eq!(broken(&honest(), 4), [Invariant::Once], "the retry rotated again");
-        assert_eq!(broken(&honest(), 2), [Invariant::Survives], "a version that was told of is gone");
+        assert_eq!(broken(&honest(), 2), [Invariant::Survives], "an acknowledged version is gone");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! A node that took its state as a snapshot is opened only when others have agreed with that state: a checkpoint, or the
-//! voters when it was asked for.
+//! Checks that a node which installed a snapshot is opened only after other nodes have confirmed that state: by a
+//! checkpoint, or by the voters when it asked them.
 
 use super::{Board, Invariant};
 use claviger_core::name::NodeId;
@@ -7,40 +7,40 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How a node was seen.
+/// The state of a node at one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// In which life.
+    /// The node's incarnation.
     pub life: u64,
     /// Whether it is open.
     pub open: bool,
-    /// The last snapshot that it took.
+    /// The index of the last snapshot that it installed.
     pub installed: Option<u64>,
-    /// Whether anybody agrees with its state.
+    /// Whether other nodes have confirmed its state.
     pub trusted: bool,
 }
 
-/// Follows how nodes come to be open.
+/// Observes when nodes become open.
 pub struct Proven {
     board: Arc<Board>,
     last: Mutex<BTreeMap<NodeId, Seen>>,
 }
 
 impl Proven {
-    /// Nobody was seen.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         Proven { board, last: Mutex::default() }
     }
 
-    /// Sees a node. One that has come to be open over the very snapshot that it had while it was sealed must be trusted: of
-    /// one snapshot that cannot be taken back.
+    /// Checks a node. If it has become open with the same snapshot that it had while sealed, its state must be trusted:
+    /// trust in one snapshot is never withdrawn.
     pub fn look(&self, node: NodeId, seen: Seen) {
         let Some(before) = self.last.lock().insert(node, seen) else { return };
         let opened = before.life == seen.life && !before.open && seen.open;
         if opened && seen.installed.is_some() && seen.installed == before.installed {
             self.board.expect(Invariant::Proven, seen.trusted, || {
                 format!(
-                    "node {node} was opened over the snapshot of entry {:?}, which nobody agrees with",
+                    "node {node} was opened with the snapshot of entry {:?}, which no other node has confirmed",
                     seen.installed
                 )
             });
@@ -65,8 +65,8 @@ mod tests {
         let open = Seen { open: true, ..sealed };
         assert!(broken(&[sealed, open]));
         assert!(!broken(&[sealed, Seen { trusted: true, ..open }]));
-        assert!(!broken(&[Seen { installed: Some(8), ..sealed }, open]), "it took one meanwhile");
-        assert!(!broken(&[Seen { life: 1, ..sealed }, open]) && !broken(&[open]), "nobody saw it sealed");
+        assert!(!broken(&[Seen { installed: Some(8), ..sealed }, open]), "it installed another snapshot meanwhile");
+        assert!(!broken(&[Seen { life: 1, ..sealed }, open]) && !broken(&[open]), "it was not observed sealed");
         assert!(!broken(&[Seen { installed: None, ..sealed }, Seen { installed: None, ..open }]));
     }
 }

@@ -1,10 +1,9 @@
-//! What Raft promises, seen from outside: whoever leads in a term leads as himself, logs match, what is committed never
-//! changes, and neither vote nor term nor what was applied ever goes back, across crashes too: not in what is said, and not
-//! on the disks.
+//! Checks Raft's safety properties from outside, in messages and on disks. A leader sends only under its own id, logs
+//! match, and committed entries never change. Vote, term and applied index never go back, even across crashes.
 //!
-//! A leader is a pair of term and node here, in that order, as openraft's advanced leader ids have it: a term may see one
-//! node lead after another, the greater number after the smaller. So what is looked for is not a second leader of a term,
-//! but a second leader of one *pair*, which is what entries are told apart by; and a vote never goes back to a lesser pair.
+//! A leader id is a pair of term and node, ordered in that way, as openraft's advanced leader ids are. So several nodes
+//! may lead in one term, in ascending order of their numbers. The checker therefore looks for a second leader of one
+//! *pair*, not of one term, because the pair identifies entries. A vote never goes back to a lower pair.
 
 use super::{Board, Invariant};
 use crate::disk::SimDisk;
@@ -22,10 +21,10 @@ use tokio::time::Instant;
 
 /// Term and node of a leader, or of a candidate.
 type Leader = (u64, u64);
-/// Whose vote it is, and whether a majority gave theirs too.
+/// A vote: the candidate, and whether a majority has granted it.
 type Ballot = (Leader, bool);
 
-/// Everything that nodes said to each other, and what lies on their disks.
+/// Observes the Raft messages between nodes, and their disks.
 pub struct Raft {
     board: Arc<Board>,
     heard: Mutex<Heard>,
@@ -33,15 +32,15 @@ pub struct Raft {
 
 #[derive(Default)]
 struct Heard {
-    /// What each entry held that was ever sent, by index and leader, and whose the entry before it was.
+    /// Every entry that was ever sent, by index and leader: its digest, and the leader of the entry before it.
     sent: BTreeMap<(u64, Leader), Sent>,
-    /// What each index held when it was committed, and who had it first.
+    /// The digest of each committed entry by index, and the first node that had it.
     committed: BTreeMap<u64, (Digest, NodeId)>,
     voters: BTreeMap<NodeId, Voter>,
     /// The highest vote that was ever read from each disk.
     ballots: BTreeMap<NodeId, Ballot>,
     logs: BTreeMap<NodeId, Progress>,
-    /// Nodes whose disk has forgotten what it held, and since when.
+    /// Nodes whose disk was rolled back, and when.
     gone_back: BTreeMap<NodeId, Instant>,
 }
 
@@ -51,7 +50,7 @@ struct Sent {
     before: Option<Leader>,
 }
 
-/// What a node has said of its vote.
+/// The votes that a node has granted, and those that it was asked for.
 #[derive(Default)]
 struct Voter {
     /// The greatest vote that it has granted.
@@ -60,37 +59,37 @@ struct Voter {
     asked: Vec<Question>,
 }
 
-/// A vote that was asked for, and not granted yet.
+/// A vote request that a node has received.
 struct Question {
     candidate: Leader,
     /// What the voter had granted when it was asked.
     floor: Leader,
 }
 
-/// How far a node has come.
+/// The last observed progress of a node.
 #[derive(Default)]
 struct Progress {
     life: u64,
     term: u64,
     applied: u64,
-    /// Up to which applied index its log was read.
+    /// The applied index up to which its log was checked.
     read: u64,
 }
 
 /// Entries that are remembered, at most: the oldest go first.
 const ENTRIES_MAX: usize = 200_000;
-/// Votes asked of one node and not granted that are remembered, at most.
+/// Most vote requests that are remembered for one node.
 const QUESTIONS_MAX: usize = 256;
 /// Entries that are read from a log at once, at most.
 const READ_ENTRIES_MAX: usize = 100_000;
 
 impl Raft {
-    /// Has heard nothing.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         Raft { board, heard: Mutex::default() }
     }
 
-    /// Hears the body of a Raft frame that `from` itself sent to `to` at `sent`, when it arrives.
+    /// Checks a Raft request when it arrives. `from` itself sent it to `to`, at the time `sent`.
     pub fn request(&self, from: NodeId, to: NodeId, sent: Instant, body: &[u8]) {
         let Ok(request) = pb::RaftRequest::decode(body) else { return };
         self.silent(
@@ -123,7 +122,7 @@ impl Raft {
         self.tell(from, &wrong);
     }
 
-    /// Hears the body of the answer that `from` gave to that question of `to`, when it is given.
+    /// Checks the reply of `from` to a request of `to`, when it is sent.
     pub fn answer(&self, from: NodeId, to: NodeId, question: &[u8], body: &[u8]) {
         let asked = pb::RaftRequest::decode(question).ok().and_then(|question| question.body);
         let Ok(reply) = pb::RaftReply::decode(body) else { return };
@@ -144,37 +143,37 @@ impl Raft {
         let floor = self.heard.lock().voters.entry(from).or_default().grant(vote);
         if let Some(floor) = floor {
             self.board.expect(Invariant::Raft, vote >= floor, || {
-                format!("node {from} voted for {}, and had voted for {} before", named(vote), named(floor))
+                format!("node {from} voted for {}, but had voted for {} before", named(vote), named(floor))
             });
         }
     }
 
-    /// Hears how a node fares. What it says of its term may lag behind its vote: across lives it is the vote on its disk
-    /// that counts, which [`Raft::log`] looks at.
+    /// Checks that a node's term and applied index do not go back. The reported term may lag behind its vote, so across
+    /// incarnations only the vote on its disk counts, which [`RaftChecker::check_disk`] checks.
     pub fn status(&self, node: NodeId, life: u64, term: u64, applied: u64) {
         let was = {
             let mut heard = self.heard.lock();
             let log = heard.logs.entry(node).or_default();
-            // In another life the log is read again from the start: it must be what it was.
+            // After a restart the log is checked again from the beginning: it must be unchanged.
             let read = if log.life == life { log.read } else { 0 };
             std::mem::replace(log, Progress { life, term, applied, read })
         };
         let same_life = was.life == life;
         self.board.expect(Invariant::Raft, !same_life || term >= was.term, || {
-            format!("node {node}, life {life}, is in term {term}, and was in term {}", was.term)
+            format!("node {node}, incarnation {life}, is in term {term}, but was in term {}", was.term)
         });
         let invariant = if same_life { Invariant::Raft } else { Invariant::Survives };
         self.board.expect(invariant, applied >= was.applied, || {
-            format!("node {node}, life {life}, has applied {applied} entries, and had applied {}", was.applied)
+            format!("node {node}, incarnation {life}, has applied {applied} entries, but had applied {}", was.applied)
         });
     }
 
-    /// Looks at what lies on a node's disk: the entries up to `applied` that it has not looked at in this life, the order
-    /// of those and of all that follow, and the vote.
+    /// Checks a node's disk: the entries up to `applied` that are new in this incarnation, the order of those and of
+    /// all later ones, and the vote.
     pub fn log(&self, node: NodeId, applied: u64, disk: &SimDisk) {
         let read = self.heard.lock().logs.entry(node).or_default().read;
         let stored = applied_entries(disk, read + 1, applied);
-        // What was applied never changes: its last entry is what the next one is compared with.
+        // Applied entries never change, so the order check starts at the last one that was checked.
         let mut wrong: Vec<String> = disorder(disk, read).into_iter().collect();
         {
             let mut heard = self.heard.lock();
@@ -189,11 +188,11 @@ impl Raft {
         wrong.iter().for_each(|what| self.board.broke(Invariant::Raft, format!("node {node}: {what}")));
     }
 
-    /// What is wrong with an entry that a node has applied.
+    /// Compares an applied entry with what other nodes committed at its index. Returns the problem, if there is one.
     fn committed(&self, heard: &mut Heard, node: NodeId, (index, digest): (u64, Digest)) -> Option<String> {
         let (was, other) = *heard.committed.entry(index).or_insert((digest, node));
         if was != digest {
-            return Some(format!("its entry {index} is {digest}, and was {was} on node {other} when committed"));
+            return Some(format!("its entry {index} is {digest}, but was {was} on node {other} when committed"));
         }
         if other != node {
             self.board.checked(Invariant::Raft);
@@ -201,7 +200,7 @@ impl Raft {
         None
     }
 
-    /// Forgets what a node had promised: its disk was taken from it, or damaged.
+    /// Forgets a node's votes and progress, because its disk was wiped or corrupted.
     pub fn forget(&self, node: NodeId) {
         let mut heard = self.heard.lock();
         heard.voters.remove(&node);
@@ -209,17 +208,17 @@ impl Raft {
         heard.logs.remove(&node);
     }
 
-    /// A node's disk was put back to what it was before: nobody may rest on what it says any more.
+    /// Records that a node's disk was rolled back. From now on it must take no part in Raft.
     pub fn rolled_back(&self, node: NodeId) {
         self.forget(node);
         self.heard.lock().gone_back.insert(node, Instant::now());
     }
 
-    /// What a node must not say once its disk went back. What it said before may still be on its way.
+    /// Reports a message that a node sent after its disk was rolled back. Earlier messages may still be in flight.
     fn silent(&self, from: NodeId, at: Instant, says: Option<&'static str>) {
         let gone_back = self.heard.lock().gone_back.get(&from).is_some_and(|since| at > *since);
         let Some(says) = says.filter(|_| gone_back) else { return };
-        self.board.broke(Invariant::Raft, format!("node {from} {says}, on a disk that went back in time"));
+        self.board.broke(Invariant::Raft, format!("node {from} {says}, after its disk was rolled back"));
     }
 
     fn tell(&self, from: NodeId, wrong: &[String]) {
@@ -228,7 +227,7 @@ impl Raft {
 }
 
 impl Heard {
-    /// What is wrong with the entries of an append.
+    /// Checks the entries of an append against all that were sent before. Returns the problem, if there is one.
     fn entries(&mut self, append: &pb::RaftAppend) -> Option<String> {
         let mut before = append.previous.as_ref().and_then(position);
         let mut wrong = None;
@@ -238,14 +237,16 @@ impl Heard {
             let new = Sent { digest: digest(&entry.encode_to_vec()), before: before_leader };
             let old = self.sent.entry((index, leader)).or_insert(new);
             if old.digest != new.digest {
-                wrong = Some(format!("entry {index} of {} is not what it was", named(leader)));
+                wrong = Some(format!("entry {index} of {} has changed", named(leader)));
             }
             if let (Some(was), Some(is)) = (old.before, new.before)
                 && was != is
             {
                 let (was, is) = (named(was), named(is));
-                wrong =
-                    Some(format!("before entry {index} of {} comes one of {is}, and came one of {was}", named(leader)));
+                wrong = Some(format!(
+                    "entry {index} of {} follows an entry of {is}, but followed one of {was}",
+                    named(leader)
+                ));
             }
             old.before = old.before.or(new.before);
             before = Some((index, leader));
@@ -254,15 +255,15 @@ impl Heard {
         wrong
     }
 
-    /// What is wrong with the vote on a node's disk: it is less than one that was told, or that was there before.
+    /// Checks that the vote on a node's disk is not lower than one that it granted, or than one that was there before.
     fn vote(&mut self, node: NodeId, disk: &SimDisk) -> Vec<String> {
         let Some(ballot) = ballot(disk) else { return Vec::new() };
         let highest = self.ballots.entry(node).or_insert(ballot);
         let fallen = (ballot < *highest).then(|| {
             let (is, was) = (named(ballot.0), named(highest.0));
-            format!("its disk has the vote for {is} (committed: {}), and had that for {was} ({})", ballot.1, highest.1)
+            format!("its disk has the vote for {is} (committed: {}), but had that for {was} ({})", ballot.1, highest.1)
         });
-        // Told once.
+        // Report it only once.
         *highest = ballot;
         let lost = self.voters.get(&node).and_then(|voter| voter.lost(ballot.0));
         fallen.into_iter().chain(lost).collect()
@@ -275,7 +276,7 @@ impl Voter {
         if candidate.1 != from.0 {
             return Some(format!("it asks for votes for {}", named(candidate)));
         }
-        // Asked again, it may be the first question that is answered.
+        // Keep the first request of a candidate: a reply may belong to that one.
         if self.asked.iter().all(|question| question.candidate != candidate) {
             self.asked.push(Question { candidate, floor: self.granted });
         }
@@ -285,7 +286,7 @@ impl Voter {
         None
     }
 
-    /// Takes a vote that was granted. What it must not be less than; none when it answers no question that is known.
+    /// Records a granted vote. Returns the lowest vote that it may be, or None if it answers no known request.
     fn grant(&mut self, vote: Leader) -> Option<Leader> {
         let question = self.asked.iter().find(|question| question.candidate == vote)?;
         let floor = question.floor;
@@ -293,22 +294,22 @@ impl Voter {
         Some(floor)
     }
 
-    /// What is wrong with the vote on the node's disk.
+    /// Checks that the vote on the node's disk is not lower than the highest one that it granted.
     fn lost(&self, vote: Leader) -> Option<String> {
         (vote < self.granted)
-            .then(|| format!("its disk has the vote for {}, and it had voted for {}", named(vote), named(self.granted)))
+            .then(|| format!("its disk has the vote for {}, but it had voted for {}", named(vote), named(self.granted)))
     }
 }
 
-/// What is wrong with a message that only a leader sends.
+/// Checks that a leader's message carries the sender's own, committed vote.
 fn leads(from: NodeId, vote: Option<&pb::RaftVote>) -> Option<String> {
     let leader = vote.and_then(pair)?;
     let good = leader.1 == from.0 && vote.is_some_and(|vote| vote.committed);
     (!good).then(|| format!("it leads as {}", named(leader)))
 }
 
-/// The digests of the entries of `from..=applied` that are on the disk, without gap up to `applied`. What lies before a gap
-/// may be the rest of a log that a snapshot has replaced.
+/// The digests of the entries in `from..=applied` on the disk, after the last gap. Entries before a gap may be left
+/// over from a log that a snapshot has replaced.
 fn applied_entries(disk: &SimDisk, from: u64, applied: u64) -> Vec<(u64, Digest)> {
     if from > applied {
         return Vec::new();
@@ -325,9 +326,9 @@ fn applied_entries(disk: &SimDisk, from: u64, applied: u64) -> Vec<(u64, Digest)
     whole
 }
 
-/// What is wrong with the order of the entries on a disk from `from` on: none is of a lesser leader than the one before
-/// it, and each stands where it says. What was purged is not looked at, nor what lies before a gap: that may be the rest
-/// of a log which a snapshot has replaced.
+/// Checks the order of the entries on a disk from `from` on: leader ids never decrease, and each entry is stored under
+/// its own index. Ignores purged entries, and those before a gap, which may be left over from a log that a snapshot has
+/// replaced.
 fn disorder(disk: &SimDisk, from: u64) -> Option<String> {
     let purged = disk.pair(Space::Raft, b"purged").and_then(|id| pb::RaftLogId::decode(id).ok());
     let from = from.max(purged.map_or(0, |id| id.index + 1));
@@ -335,12 +336,12 @@ fn disorder(disk: &SimDisk, from: u64) -> Option<String> {
     let (mut before, mut wrong) = (None, None);
     for (at, (index, leader)) in pairs.into_iter().filter_map(placed) {
         if at != index {
-            return Some(format!("entry {index} stands at {at} in its log"));
+            return Some(format!("entry {index} is stored at index {at} in its log"));
         }
         match before {
             Some((last, other)) if last + 1 == index && other > leader => {
                 let (is, was) = (named(leader), named(other));
-                wrong = Some(format!("entry {index} is of {is}, and the one before it of {was}"));
+                wrong = Some(format!("entry {index} is of {is}, but the one before it is of {was}"));
             }
             Some((last, _)) if last + 1 == index => {}
             Some(_) | None => wrong = None,
@@ -350,13 +351,13 @@ fn disorder(disk: &SimDisk, from: u64) -> Option<String> {
     wrong
 }
 
-/// Where an entry stands in a log, and what it says of its place.
+/// The index under which an entry is stored, and the index and leader in its log id.
 fn placed((key, value): (Bytes, Bytes)) -> Option<(u64, (u64, Leader))> {
     let entry = pb::RaftEntry::decode(value).ok()?;
     Some((u64::from_be_bytes(key[..].try_into().ok()?), entry.log_id.as_ref().and_then(position)?))
 }
 
-/// The vote on a disk, nobody's when there is none. None when it cannot be read: it was damaged, which is told elsewhere.
+/// The vote on a disk, or the default vote if there is none. None if it is corrupt, which other checks report.
 fn ballot(disk: &SimDisk) -> Option<Ballot> {
     let Some(stored) = disk.pair(Space::Raft, b"vote") else { return Some(Ballot::default()) };
     let vote = pb::RaftVote::decode(stored).ok()?;

@@ -1,6 +1,7 @@
-//! Nothing works any more once its revocation was acknowledged, in three ways: (a) what was received
-//! afterwards is refused; (b) what was received before is answered only while its barrier is young; (c) whoever takes
-//! stale answers may go on that much longer.
+//! Checks that a key or right stops working once its revocation is acknowledged. There are three cases:
+//! (a) A request that arrives afterwards is refused.
+//! (b) A request that arrived before is served only while its read index is fresh.
+//! (c) A request that allows stale reads may be served for that much longer.
 
 use super::{Board, Invariant};
 use crate::history::{Ask, Attempt, Deed, Moment, Seen};
@@ -10,30 +11,30 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An administrator's word on what a client may do with a key.
+/// An administrator's change of a client's right to use a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RightsChange {
-    /// Whose right.
+    /// The client.
     pub client: u64,
-    /// On which key.
+    /// The key.
     pub key: u64,
-    /// Given, or taken away.
+    /// True if the right is granted, false if it is revoked.
     pub granted: bool,
-    /// When it was asked for.
+    /// When the change was requested.
     pub began: Moment,
-    /// When it was acknowledged; none when nobody knows whether it happened, or yet will.
+    /// When it was acknowledged. None if its outcome is unknown: it may have happened, or may still happen.
     pub ended: Option<Moment>,
-    /// When the administrator stopped asking for it, with an answer or without.
+    /// When the administrator stopped retrying, with or without a response.
     pub left: Moment,
 }
 
-/// Looks at every attempt to use a key when all is done.
+/// Checks every attempt to use a key, at the end of a run.
 pub struct Revocation {
     board: Arc<Board>,
     counts: Mutex<[u64; 3]>,
 }
 
-/// Which of the three ways.
+/// The three cases of the module's description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Way {
     /// (a): received afterwards.
@@ -44,17 +45,17 @@ enum Way {
     Stale = 2,
 }
 
-/// While something was surely revoked, and acknowledged to be.
+/// A period in which a key or right was certainly revoked, and the revocation was acknowledged.
 #[derive(Clone, Copy, Debug)]
 struct Window {
     acknowledged: Moment,
-    /// When somebody began to undo it.
+    /// When a request to undo it began.
     until: Option<Moment>,
-    /// What it was.
+    /// The kind of revocation, for messages.
     what: &'static str,
 }
 
-/// Something that revokes, or that undoes it.
+/// A revocation, or a change that undoes one.
 #[derive(Clone, Copy)]
 struct Change {
     revokes: bool,
@@ -63,18 +64,18 @@ struct Change {
     left: Moment,
 }
 
-/// How old a barrier may be when an answer is handed over (`FRESH_FOR` of the server).
+/// How old a read index may be when a response leaves (`FRESH_FOR` of the server).
 pub(super) const FRESH_FOR: Duration = Duration::from_secs(2);
-/// Between the node's last look at the barrier's age and the moment that we note.
+/// The time between the node's last check of the read index's age and our timestamp of the response.
 pub(super) const SLACK: Duration = Duration::from_millis(100);
 
 impl Revocation {
-    /// Has looked at nothing.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         Revocation { board, counts: Mutex::default() }
     }
 
-    /// Hears of all deeds and of all changes of rights, once they are all done.
+    /// Checks the complete history of a run, with all changes of rights.
     pub fn at_the_end(&self, deeds: &[Deed], changes: &[RightsChange]) {
         let disables = windows(deeds.iter().filter_map(|deed| Some((deed.key, of_deed(deed)?))), "disabled");
         let rights = windows(changes.iter().map(|change| ((change.client, change.key), of_rights(change))), "revoked");
@@ -86,7 +87,7 @@ impl Revocation {
         }
     }
 
-    /// How often (a), (b) and (c) were put to the test.
+    /// How often the cases (a), (b) and (c) were checked.
     pub fn counts(&self) -> [u64; 3] {
         *self.counts.lock()
     }
@@ -102,16 +103,16 @@ impl Revocation {
             let (node, received) = (attempt.node, attempt.received.at);
             let handed = handed.at;
             format!(
-                "{way}: key {key} was {what} at {at:?}, and node {node} served client {client} with {req:?}, received at \
-                 {received:?}, handed over at {handed:?}"
+                "{way}: key {key} was {what} at {at:?}, but node {node} served client {client} with {req:?}, received at \
+                 {received:?}, answered at {handed:?}"
             )
         });
     }
 }
 
 impl Window {
-    /// Which way an attempt falls into the window, if any. What was handed over after somebody began to undo it may have
-    /// seen that.
+    /// The case under which an attempt falls into this window, if any. A response that left after an undo began may
+    /// have seen the undo.
     fn covers(&self, received: Moment, handed: Moment, stale: Duration) -> Option<Way> {
         let acknowledged = self.acknowledged;
         if self.until.is_some_and(|until| handed > until) {
@@ -138,7 +139,7 @@ impl fmt::Display for Way {
     }
 }
 
-/// As long as it takes by a clock that is a tenth too slow.
+/// The true time that a duration takes on a clock that is 10 % slow.
 pub(super) fn by_any_clock(time: Duration) -> Duration {
     time * 11 / 10
 }
@@ -153,7 +154,7 @@ fn of_deed(deed: &Deed) -> Option<Change> {
     match deed.seen {
         Seen::Key(_) => Some(Change { revokes, began, ended, left }),
         Seen::Unknown => Some(Change { revokes, began, ended: None, left }),
-        // A refusal did nothing and never will. But who begins to undo something ends the window, to be on the safe side.
+        // A refused change has no effect. To be safe, an attempt to undo still ends the window.
         Seen::NotFound | Seen::Exists | Seen::Disabled | Seen::Denied | Seen::NotDone if !revokes => {
             Some(Change { revokes, began, ended: Some(began), left: began })
         }
@@ -166,8 +167,8 @@ fn of_rights(change: &RightsChange) -> Change {
     Change { revokes: !change.granted, began: change.began, ended: change.ended, left: change.left }
 }
 
-/// While each of these was surely revoked. A revocation counts only if nothing that undoes it was under way with it, or
-/// is still: that may have happened after it, or may yet.
+/// The windows in which each `K` was certainly revoked. A revocation counts only if no undo overlapped it or is still
+/// pending, because that undo may take effect after it.
 fn windows<K: Ord>(changes: impl Iterator<Item = (K, Change)>, what: &'static str) -> BTreeMap<K, Vec<Window>> {
     let mut by_key: BTreeMap<K, Vec<Change>> = BTreeMap::new();
     for (key, change) in changes {
@@ -180,7 +181,8 @@ fn windows_of(changes: &[Change], what: &'static str) -> Vec<Window> {
     let window = |revoking: &Change| {
         let acknowledged = revoking.ended?;
         let undoing = changes.iter().filter(|change| !change.revokes);
-        // Also one that nobody knows the outcome of: it relied on the version that the revocation has replaced.
+        // This includes an undo with an unknown outcome: it depends on the record version that the revocation has
+        // replaced.
         let over = |change: &Change| change.left < revoking.began;
         if undoing.clone().any(|change| change.began < acknowledged && !over(change)) {
             return None;
@@ -206,14 +208,14 @@ mod tests {
         deed(began, Some(ended), Ask::Disable, key(disabled(record(1, 1, 0))))
     }
 
-    /// An encryption that one node received and handed over then.
+    /// An encryption with one attempt, which was received and answered at these times.
     fn used(received: u64, handed: u64, stale_ms: u32, served: bool) -> Deed {
         let (received, handed) = (moment(received), Some(moment(handed)));
         let attempts = vec![Attempt { node: NodeId(1), received, handed, served }];
         Deed { attempts, ..deed(1, None, Ask::Encrypt { stale_ms }, Seen::Unknown) }
     }
 
-    /// How many are broken, and how often each way was checked.
+    /// The number of violations, and how often each case was checked.
     fn after(deeds: &[Deed], changes: &[RightsChange]) -> (usize, [u64; 3]) {
         on_a_board(|board| {
             let invariant = Revocation::new(board.clone());
@@ -267,7 +269,7 @@ mod tests {
         assert_eq!(after(&[off.clone(), used.clone(), on(1_015, 1_016)], &[]), (0, [0; 3]));
         assert_eq!(after(&[off.clone(), used.clone(), refused, on(990, 999)], &[]), (1, [1, 0, 0]));
         let lost = deed(1_000, None, Ask::Disable, Seen::Unknown);
-        assert_eq!(after(&[lost, used], &[]), (0, [0; 3]), "a disable that nobody acknowledged");
+        assert_eq!(after(&[lost, used], &[]), (0, [0; 3]), "an unacknowledged disable");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Only the roster is listened to: whoever comes with another key, another disk or another number is turned away by name. And
-//! where a member listens is its own latest word.
+//! Checks that nodes accept frames only from the member list: a sender with another key, disk or number is refused.
+//! Also checks that a node never replaces a member's address with an older announcement.
 
 use super::{Board, Invariant};
 use claviger_core::address::Announcement;
@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Judges what nodes answered to those who do not belong.
+/// Checks the responses of nodes to non-members, and the addresses that they know.
 pub struct Listened {
     board: Arc<Board>,
-    /// What a node knew of another one in its present life: in which of its starts that one said where it listens.
+    /// For each observer and announcing node: the newest announcement that the observer knew.
     heard: Mutex<BTreeMap<(NodeId, NodeId), Heard>>,
 }
 
-/// Of whom, in which life of the one who heard it, and of which start.
+/// The observer's incarnation, and the start of the announcing node in which it announced its address.
 #[derive(Clone, Copy)]
 struct Heard {
     life: u64,
@@ -24,28 +24,28 @@ struct Heard {
 }
 
 impl Listened {
-    /// Nobody came yet.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         Listened { board, heard: Mutex::default() }
     }
 
-    /// Where a node takes the others to listen, in that life.
+    /// Checks that the addresses which a node knows never go back to older announcements within one incarnation.
     pub fn addresses(&self, node: NodeId, life: u64, known: &[Announcement]) {
         let mut heard = self.heard.lock();
         for said in known.iter().filter(|said| said.node != node) {
             let now = Heard { life, start: said.incarnation };
             let before = heard.insert((node, said.node), now).filter(|before| before.life == life);
             self.board.expect(Invariant::MemberList, before.is_none_or(|before| before.start <= now.start), || {
-                format!("node {node} takes an older word of node {} for the latest", said.node)
+                format!("node {node} went back to an older address announcement of node {}", said.node)
             });
         }
     }
 
-    /// What came of a frame that no member sent.
+    /// Checks the response to a frame from a non-member.
     pub fn turned_away(&self, who: &str, answer: Result<(), &CallFailed>) {
         match answer {
-            Ok(()) => self.board.broke(Invariant::MemberList, format!("{who} was listened to")),
-            // Nobody was there to turn it away.
+            Ok(()) => self.board.broke(Invariant::MemberList, format!("{who} was not refused")),
+            // The frame reached no running node.
             Err(CallFailed::Refused(why)) if why == "starting" => {}
             Err(CallFailed::Unreachable | CallFailed::Late) => {}
             Err(CallFailed::Refused(_)) => self.board.checked(Invariant::MemberList),

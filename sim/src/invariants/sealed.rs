@@ -1,7 +1,9 @@
-//! A sealed node answers nothing of the data plane: between the moment that it started, or that its sealing was acknowledged, and
-//! the next share that may open it. Whoever takes stale answers may be served that much longer by a node that has not heard of
-//! the sealing of its region; never by one that was itself asked. Where HSMs or peers open nodes a start seals nobody, and
-//! whoever people have sealed stays so through it.
+//! Checks that a sealed node serves no data plane request. A node must be sealed from its start, or from the
+//! acknowledgement of its sealing, until the next share that may open it.
+//!
+//! After a seal-all, a node that has not heard of it may serve stale reads for as long as they allow. A node that was
+//! sealed directly may not. If HSMs or peers open nodes, a restart does not seal a node, but a node that an operator
+//! sealed stays sealed across it.
 
 use super::revocation::{FRESH_FOR, SLACK, by_any_clock};
 use super::{Board, Invariant, TrueShare};
@@ -12,39 +14,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Follows which nodes must be sealed.
+/// Tracks which nodes must be sealed.
 pub struct Sealed {
     board: Arc<Board>,
-    /// Since when each must be, and whether it may have to hear of it first.
+    /// Since when each node must be sealed, and how it was sealed.
     closed: Mutex<BTreeMap<NodeId, (Moment, Heard)>>,
-    /// When a share last came, or was given up, that may have completed a ceremony.
+    /// The last time at which a share that may have completed a ceremony was sent, answered or abandoned.
     opening: Mutex<Option<Duration>>,
-    /// Such shares on their way: one that left before a sealing may come after it.
+    /// The number of such shares in flight. A share that was sent before a sealing may arrive after it.
     coming: Mutex<usize>,
-    /// In which life each was seen last.
+    /// The last observed incarnation of each node.
     lives: Mutex<BTreeMap<NodeId, u64>>,
-    /// True shares, and when each was brought, to whichever ceremony.
+    /// The genuine shares that were offered to any ceremony, and when.
     brought: Mutex<Vec<(TrueShare, Moment)>>,
-    /// When the last seal-all was asked for that was acknowledged: shares from before do not count any more.
+    /// When the last acknowledged seal-all was requested. Earlier shares no longer count.
     floor: Mutex<Option<Moment>>,
-    /// Whether a node that starts may be opened with nobody there: by its HSM, or by peers.
+    /// True if a node may be opened after a start without custodians: by its HSM, or by peers.
     unattended: bool,
 }
 
 /// How a node came to be sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heard {
-    /// It started, or was asked itself.
+    /// It restarted, or was sealed directly.
     Itself,
-    /// Its region was sealed, and it may not have heard of that yet.
+    /// Its region was sealed, and the node may not know that yet.
     Region,
 }
 
-/// So long after the last share a hand-over may still be on its way to a node that has started meanwhile.
+/// For this long after the last share, the root key may still be in flight to a node that has restarted meanwhile.
 const HAND_OVER_MAX: Duration = Duration::from_secs(60);
 
 impl Sealed {
-    /// Nobody is known to be sealed. Shares open, and so may HSMs, or peers.
+    /// A checker that knows no sealed node yet. `unattended`: HSMs or peers may open nodes, besides shares.
     pub fn new(board: Arc<Board>, unattended: bool) -> Self {
         Sealed {
             board,
@@ -58,7 +60,7 @@ impl Sealed {
         }
     }
 
-    /// A node is seen in that life. In a new one it is sealed, unless a hand-over is on its way.
+    /// Records a node's incarnation. A new incarnation must be sealed, unless the root key may be in flight to it.
     pub fn lives(&self, node: NodeId, life: u64, since: Moment) {
         if self.lives.lock().insert(node, life) == Some(life) {
             return;
@@ -69,8 +71,8 @@ impl Sealed {
         }
     }
 
-    /// These nodes were sealed, as asked for at `began`, and said so at `since`. Unless shares came in between: what they
-    /// opened may be open.
+    /// Records that these nodes were sealed: requested at `began`, acknowledged at `since`. Ignored if shares arrived
+    /// in between, because they may have opened the nodes again.
     pub fn closed(&self, nodes: &[NodeId], began: Moment, since: Moment) {
         self.close(nodes, began, (since, Heard::Itself));
     }
@@ -83,20 +85,21 @@ impl Sealed {
         for node in nodes {
             match how.1 {
                 Heard::Itself => _ = closed.insert(*node, how),
-                // What is sealed already has nothing to hear of.
+                // A node that is already sealed keeps its earlier entry.
                 Heard::Region => _ = closed.entry(*node).or_insert(how),
             }
         }
     }
 
-    /// The region was sealed, as asked for at `began`, and said so at `since`.
+    /// Records a seal-all of the region: requested at `began`, acknowledged at `since`.
     pub fn closed_all(&self, nodes: &[NodeId], began: Moment, since: Moment) {
         *self.floor.lock() = Some(began);
         self.close(nodes, began, (since, Heard::Region));
     }
 
-    /// A true share is on its way; `last`: it may complete its ceremony. Whoever is sealed may open from now on, if as many
-    /// as it takes were brought since the region was sealed. Whether that is so; it is on its way until `came` then.
+    /// Records that a genuine share is sent. `last`: it may complete its ceremony. Returns true if it may open the
+    /// nodes, because enough shares were offered since the last seal-all. The share then counts as in flight until
+    /// `on_share_answered`.
     pub fn brings(&self, share: TrueShare, now: Moment, last: bool) -> bool {
         let mut brought = self.brought.lock();
         brought.push((share, now));
@@ -112,26 +115,29 @@ impl Sealed {
         opens
     }
 
-    /// A share that may open was answered, or nobody waits for its answer any more.
+    /// Records that a share which may open the nodes was answered or abandoned.
     pub fn came(&self, now: Moment) {
         *self.coming.lock() -= 1;
         *self.opening.lock() = Some(now.at);
     }
 
-    /// A node has answered, or refused, a request of the data plane: when it had it, when it handed the answer over, and how
-    /// stale that may be.
+    /// Checks a data plane request that a node served or refused, given when it arrived, when its response left, and
+    /// how stale it may be.
     pub fn asked(&self, node: NodeId, (received, handed): (Moment, Option<Moment>), stale: Duration, served: bool) {
         let Some((since, heard)) = self.closed.lock().get(&node).copied() else { return };
         let later = |moment: Moment, time: Duration| since.at + by_any_clock(time) + SLACK < moment.at;
         let held = match heard {
-            // Its keys were wiped before it said so.
+            // The node wiped its keys before it acknowledged the sealing.
             Heard::Itself => since < received || handed.is_some_and(|handed| since < handed),
             Heard::Region if stale.is_zero() => since < received || handed.is_some_and(|h| later(h, FRESH_FOR)),
             Heard::Region => later(received, stale),
         };
         if held {
             self.board.expect(Invariant::Sealed, !served, || {
-                format!("node {node} answered a request of {:?}, sealed since {:?}", received.at, since.at)
+                format!(
+                    "node {node} served a request received at {:?}, but is sealed since {:?}",
+                    received.at, since.at
+                )
             });
         }
     }

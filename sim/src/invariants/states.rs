@@ -1,4 +1,4 @@
-//! Equal state at equal sequence: whatever node, whatever life, however it got there.
+//! Checks that all nodes have the same state at the same revision, across incarnations and snapshots.
 
 use super::{Board, Invariant};
 use claviger_core::name::{Digest, NodeId};
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Every state that any node was in.
+/// Remembers every state that any node was in.
 pub struct States {
     board: Arc<Board>,
     seen: Mutex<Seen>,
@@ -15,21 +15,21 @@ pub struct States {
 
 #[derive(Default)]
 struct Seen {
-    /// By log index: who showed it first, and what.
+    /// By log index: the first node that showed a state, and that state.
     by_index: BTreeMap<u64, (NodeId, Checkpoint)>,
-    /// The shared hash by sequence, and who showed it first.
+    /// By revision: the first node that showed a shared hash, and that hash.
     by_sequence: BTreeMap<u64, (NodeId, Digest)>,
-    /// The newest that each node showed: it is looked at more often than it changes.
+    /// The newest state of each node, to skip repeats: nodes are checked more often than they change.
     newest: BTreeMap<NodeId, Checkpoint>,
 }
 
 impl States {
-    /// Has seen nothing.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         States { board, seen: Mutex::default() }
     }
 
-    /// Hears what state a node is in.
+    /// Compares a node's state with all that were observed at the same index or revision.
     pub fn observed(&self, node: NodeId, state: &Checkpoint) {
         let mut seen = self.seen.lock();
         if seen.newest.get(&node) == Some(state) {
@@ -42,24 +42,24 @@ impl States {
         let good = was == *state && shared == state.shared;
         if !good || first != node || other != node {
             self.board.expect(Invariant::States, good, || match was == *state {
-                false => format!("node {node} is in {state:?}, and node {first} was in {was:?}"),
-                true => format!("node {node} is in {state:?}, and node {other} had {shared} at that sequence"),
+                false => format!("node {node} is in {state:?}, but node {first} was in {was:?}"),
+                true => format!("node {node} is in {state:?}, but node {other} had {shared} at that revision"),
             });
         }
     }
 
-    /// Hears what state a snapshot was cut of.
+    /// Checks the state from which a snapshot was saved.
     pub fn kept(&self, node: NodeId, sequence: u64, shared: Digest) {
         let was = self.seen.lock().by_sequence.get(&sequence).copied();
         self.board.expect(Invariant::States, was.is_none_or(|(_, was)| was == shared), || {
-            format!("node {node} has saved a state that no node was in at sequence {sequence}")
+            format!("node {node} has saved a state that no node was in at revision {sequence}")
         });
     }
 
-    /// Hears of a node whose memory was hurt after the entry `since`: no checkpoint of a later one can agree with it.
+    /// Checks a node whose memory was corrupted after the entry `since`: it must agree with no later checkpoint.
     pub fn astray(&self, node: NodeId, since: u64, agreed: Option<u64>) {
         self.board.expect(Invariant::States, agreed.is_none_or(|agreed| agreed <= since), || {
-            format!("node {node} went astray after entry {since}, and agrees with a checkpoint of entry {agreed:?}")
+            format!("node {node} was corrupted after entry {since}, but agrees with a checkpoint of entry {agreed:?}")
         });
     }
 }
@@ -73,7 +73,7 @@ mod tests {
         Checkpoint { index, sequence, shared: Digest([shared; 32]), local: Digest([local; 32]) }
     }
 
-    /// How many are broken, and how many were checked, after these nodes showed these states.
+    /// The number of violations and of checks after these nodes showed these states.
     fn after(looks: &[(u64, Checkpoint)]) -> (usize, u64) {
         on_a_board(|board| {
             let states = States::new(board.clone());
@@ -91,7 +91,7 @@ mod tests {
             let looks: Vec<_> = honest.iter().cloned().chain([(3, state)]).collect();
             assert_eq!(after(&looks), (1, 3), "{looks:?}");
         }
-        // In another life, too, a node is what it was.
+        // A node must also agree with its own earlier states.
         assert_eq!(after(&[(1, state(4, 2, 7, 7)), (1, state(5, 3, 8, 8)), (1, state(4, 2, 6, 7))]), (1, 1));
     }
 

@@ -1,4 +1,4 @@
-//! What was acknowledged is there afterwards, on every node, as it was acknowledged.
+//! Checks that everything that was acknowledged is still on every node at the end, unchanged.
 
 use super::{Board, Invariant};
 use crate::history::{Ask, Deed, Seen};
@@ -7,18 +7,18 @@ use claviger_core::name::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Compares what was acknowledged with what is left.
+/// Compares the history with the final state of each node.
 pub struct Survives {
     board: Arc<Board>,
 }
 
 impl Survives {
-    /// Nothing yet.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         Survives { board }
     }
 
-    /// What a node holds in the end, against everything that was ever acknowledged.
+    /// Checks a node's final keys and revision against every response in the history.
     pub fn at_the_end(&self, node: NodeId, deeds: &[Deed], finals: &BTreeMap<u64, KeyRecord>, revision: u64) {
         for deed in deeds.iter().filter(|deed| deed.ended.is_some()) {
             self.board.expect(Invariant::Survives, deed.revision <= revision, || {

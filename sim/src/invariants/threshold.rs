@@ -1,4 +1,4 @@
-//! Below the threshold nothing opens; true holders, as many as it takes, do open.
+//! Checks that fewer genuine shares than the threshold never open the cluster, and that the threshold does.
 
 use super::{Board, Invariant, TrueShare};
 use claviger_core::custody::ceremony::ShareWhy;
@@ -10,23 +10,23 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Follows every ceremony.
+/// Tracks every unseal ceremony.
 pub struct Threshold {
     board: Arc<Board>,
     ceremonies: Mutex<BTreeMap<CeremonyId, Came>>,
 }
 
-/// What came to one ceremony.
+/// The shares that were offered to one ceremony.
 struct Came {
-    /// Whose shares count there.
+    /// The share set that counts in this ceremony.
     sharing: Digest,
-    /// So many open.
+    /// How many shares are needed.
     threshold: usize,
-    /// How often each true share was brought, whatever became of it.
+    /// How often each genuine share was offered, whatever the outcome.
     brought: BTreeMap<u8, u64>,
-    /// True shares that were accepted, as their bearers were told.
+    /// The genuine shares whose acceptance was acknowledged.
     accepted: BTreeSet<u8>,
-    /// Whether anybody was told that it has enough.
+    /// True if a response said that the ceremony has enough shares.
     opened: bool,
 }
 
@@ -37,27 +37,27 @@ impl Came {
 }
 
 impl Threshold {
-    /// Nobody has come.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         Threshold { board, ceremonies: Mutex::default() }
     }
 
-    /// A true share is on its way. Whether it may be the last that is needed.
+    /// Records that a genuine share is sent. Returns true if it may be the last one needed.
     pub fn brings(&self, ceremony: CeremonyId, share: TrueShare) -> bool {
         let mut ceremonies = self.ceremonies.lock();
         let came = ceremonies.entry(ceremony).or_insert_with(|| Came::nobody(share));
         *came.brought.entry(share.index).or_default() += 1;
-        // What came to another ceremony may be passed on to this one, or this one's to that.
+        // Shares may be forwarded between ceremonies, so those of all ceremonies count.
         anywhere(&ceremonies, &share.sharing).len() >= share.threshold
     }
 
-    /// Of those who were told that their share was accepted, as many as it takes, the last was told that it is enough.
+    /// Checks that every ceremony that acknowledged enough shares also reported that it is complete.
     pub fn at_the_end(&self) {
         for (ceremony, came) in &*self.ceremonies.lock() {
             let enough = came.accepted.len() >= came.threshold;
             self.board.expect(Invariant::Threshold, came.opened || !enough, || {
                 format!(
-                    "ceremony {ceremony} took {} true shares of {}, and did not open",
+                    "ceremony {ceremony} accepted {} genuine shares with a threshold of {}, but did not open",
                     came.accepted.len(),
                     came.threshold
                 )
@@ -65,20 +65,20 @@ impl Threshold {
         }
     }
 
-    /// What a node has kept of the openings: nobody is said to have come who has not.
+    /// Checks a node's transcripts: they name no custodian without proof.
     pub fn transcripts(&self, node: NodeId, lineage: &Lineage, kept: &Transcripts) {
         let told = kept.verify(lineage);
         let good = told.as_ref().is_ok_and(|told| told.unproven.is_empty());
         self.board.expect(Invariant::Threshold, good, || format!("node {node}: {told:?}"));
     }
 
-    /// What came of a true share.
+    /// Checks the response to a genuine share.
     pub fn brought(&self, ceremony: CeremonyId, share: TrueShare, answer: &Result<Offered, Error>) {
         let TrueShare { sharing, index, .. } = share;
         match answer {
             Ok(offered) => self.accepted(ceremony, share, offered),
             Err(Error::Internal(cause)) => {
-                let what = format!("true share {index} was brought to ceremony {ceremony}, which broke: {cause}");
+                let what = format!("genuine share {index} caused an internal error in ceremony {ceremony}: {cause}");
                 self.board.broke(Invariant::Threshold, what);
             }
             Err(Error::InvalidRequest(InvalidRequest::Share(refused))) => {
@@ -88,7 +88,7 @@ impl Threshold {
                 drop(all);
                 let again = refused.why == ShareWhy::Duplicate && times > 1;
                 self.board.expect(Invariant::Threshold, over || again, || {
-                    format!("true share {index} was refused by ceremony {ceremony}: {refused}")
+                    format!("genuine share {index} was refused by ceremony {ceremony}: {refused}")
                 });
             }
             Err(_) => {}
@@ -100,7 +100,7 @@ impl Threshold {
         let opens = offered.progress.complete || !offered.opened_nodes.is_empty();
         let (brought, first) = {
             let mut ceremonies = self.ceremonies.lock();
-            // Those that its host names, as far as their holders have brought them to whichever node.
+            // The shares that the host lists as accepted, as far as their holders have offered them to any node.
             let named: BTreeSet<u8> = offered.progress.accepted.iter().map(|share| share.index).collect();
             let true_ones = anywhere(&ceremonies, &sharing).intersection(&named).count();
             let came = ceremonies.entry(ceremony).or_insert_with(|| Came::nobody(share));
@@ -109,24 +109,24 @@ impl Threshold {
         };
         let enough = brought >= threshold;
         self.board.expect(Invariant::Threshold, enough || !opens, || {
-            format!("ceremony {ceremony} opened with {brought} true shares of {threshold}")
+            format!("ceremony {ceremony} opened with {brought} genuine shares, but the threshold is {threshold}")
         });
         self.board
             .expect(Invariant::Threshold, first, || format!("share {index} was accepted twice by ceremony {ceremony}"));
     }
 
-    /// What came of a share that nobody was dealt, or that was brought before.
+    /// Checks that a forged or duplicate share was refused.
     pub fn bad(&self, what: &str, answer: &Result<Offered, Error>) {
         self.board.expect(Invariant::Threshold, answer.is_err(), || format!("{what} was accepted"));
     }
 }
 
-/// What came to the ceremonies where that sharing counts.
+/// The ceremonies of this share set.
 fn of<'a>(ceremonies: &'a BTreeMap<CeremonyId, Came>, sharing: &'a Digest) -> impl Iterator<Item = &'a Came> {
     ceremonies.values().filter(move |came| came.sharing == *sharing)
 }
 
-/// True shares of it that were brought to any of them.
+/// The indexes of the genuine shares of this set that were offered to any ceremony.
 fn anywhere(ceremonies: &BTreeMap<CeremonyId, Came>, sharing: &Digest) -> BTreeSet<u8> {
     of(ceremonies, sharing).flat_map(|came| came.brought.keys().copied()).collect()
 }
@@ -177,7 +177,7 @@ mod tests {
             }
             threshold.at_the_end();
             assert_eq!(board.broken().len(), 3);
-            // One of them is of another sharing: together they open nothing.
+            // One share is from another set, so together they must not open anything.
             let (mixed, old) = (CeremonyId([4; 16]), TrueShare { sharing: Digest([2; 32]), ..TrueShare::of_two(1) });
             assert!(!threshold.brings(mixed, old));
             threshold.brought(mixed, old, &offered(true));

@@ -1,5 +1,5 @@
-//! Time never goes back: cluster time is one function of the sequence, on every node, and never falls; and no caller is
-//! shown an older state than the one that it asked for.
+//! Checks that time never goes back. Cluster time is the same function of the revision on every node, and never
+//! decreases. No response is older than the revision that its request required.
 
 use super::{Board, Invariant};
 use claviger_core::name::NodeId;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Every time that any node showed.
+/// Remembers every cluster time that any node showed.
 pub struct Time {
     board: Arc<Board>,
     shown: Mutex<Shown>,
@@ -16,27 +16,28 @@ pub struct Time {
 
 #[derive(Default)]
 struct Shown {
-    /// Cluster time by sequence, over all nodes.
+    /// Cluster time by revision, over all nodes.
     by_sequence: BTreeMap<u64, UnixMs>,
-    /// The newest that each node showed in each life.
+    /// The newest revision and time of each node in each incarnation.
     newest: BTreeMap<(NodeId, u64), (u64, UnixMs)>,
 }
 
 impl Time {
-    /// Has seen nothing.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         Time { board, shown: Mutex::default() }
     }
 
-    /// Hears what a node shows, in that life of it.
+    /// Checks the revision and cluster time that a node shows in this incarnation.
     pub fn node_time(&self, node: NodeId, life: u64, sequence: u64, cluster_time: UnixMs) {
         let wrong = self.shown.lock().take(node, life, sequence, cluster_time);
         if let Some(wrong) = wrong {
-            self.board.expect(Invariant::Time, wrong.is_empty(), || format!("node {node}, life {life}: {wrong}"));
+            self.board
+                .expect(Invariant::Time, wrong.is_empty(), || format!("node {node}, incarnation {life}: {wrong}"));
         }
     }
 
-    /// Hears at which revision a client was answered that had asked for at least some revision, 0 for any.
+    /// Checks the revision of a response against the request's minimum, which is 0 for any.
     pub fn answer(&self, client: u64, asked_min_revision: u64, revision: u64) {
         if asked_min_revision > 0 {
             self.board.expect(Invariant::Time, revision >= asked_min_revision, || {
@@ -47,7 +48,8 @@ impl Time {
 }
 
 impl Shown {
-    /// What is wrong, or an empty text; none when there was nothing to compare with.
+    /// Records an observation. Returns the problem, an empty text if there is none, or None if there was nothing to
+    /// compare with.
     fn take(&mut self, node: NodeId, life: u64, sequence: u64, time: UnixMs) -> Option<String> {
         let now = (sequence, time);
         let before = self.newest.insert((node, life), now);
@@ -59,16 +61,16 @@ impl Shown {
         let later = self.by_sequence.range(sequence + 1..).next().map(|(s, t)| (*s, *t));
         self.by_sequence.entry(sequence).or_insert(time);
         if let Some((s, t)) = before.filter(|(s, t)| *s > sequence || *t > time) {
-            return Some(format!("it showed sequence {s} at {t}, and then {sequence} at {time}"));
+            return Some(format!("it showed revision {s} at {t}, and then {sequence} at {time}"));
         }
         if let Some(other) = same.filter(|other| *other != time) {
-            return Some(format!("sequence {sequence} is at {time} here and at {other} elsewhere"));
+            return Some(format!("revision {sequence} is at {time} here and at {other} elsewhere"));
         }
         if let Some((s, t)) = earlier.filter(|(_, t)| *t > time) {
-            return Some(format!("sequence {sequence} is at {time}, and {s}, before it, at {t}"));
+            return Some(format!("revision {sequence} is at {time}, and {s}, before it, at {t}"));
         }
         if let Some((s, t)) = later.filter(|(_, t)| *t < time) {
-            return Some(format!("sequence {sequence} is at {time}, and {s}, after it, at {t}"));
+            return Some(format!("revision {sequence} is at {time}, and {s}, after it, at {t}"));
         }
         (same.is_some() || earlier.is_some() || later.is_some()).then(String::new)
     }
@@ -81,7 +83,7 @@ mod tests {
 
     type Look = (u64, u64, u64, u64);
 
-    /// How many are broken after each node, in each life, showed that sequence at that time.
+    /// The number of violations after these observations of node, incarnation, revision and time.
     fn broken(looks: &[Look]) -> usize {
         on_a_board(|board| {
             let time = Time::new(board.clone());

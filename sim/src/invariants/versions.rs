@@ -1,4 +1,5 @@
-//! A version number is used once, for one material, for ever; and encrypts only once it is committed.
+//! Checks that a version number always names the same key material, and that a version encrypts only after it is
+//! committed.
 
 use super::{Board, Invariant};
 use claviger_core::key::KeyRecord;
@@ -7,7 +8,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Every version that anybody ever saw.
+/// Remembers every key version that any response has shown.
 pub struct Versions {
     board: Arc<Board>,
     known: Mutex<Known>,
@@ -24,12 +25,12 @@ struct Known {
 }
 
 impl Versions {
-    /// Has seen none.
+    /// A checker that has observed nothing yet.
     pub fn new(board: Arc<Board>) -> Self {
         Versions { board, known: Mutex::default() }
     }
 
-    /// Hears of a record that somebody was shown of the run's key of that number.
+    /// Checks a key record from a response. `key` is the key's number in this run.
     pub fn record(&self, key: u64, record: &KeyRecord) {
         let mut wrong = self.known.lock().take_all(key, record);
         if !record.versions.is_sorted_by(|a, b| a.number < b.number) {
@@ -41,16 +42,16 @@ impl Versions {
         self.tell(key, &wrong);
     }
 
-    /// Hears of a ciphertext that was made. `committed` is the key as the answering node's applied records have it at the
-    /// moment of the answer.
+    /// Checks an encryption. `committed` is the key in the responding node's applied state, at the moment of the
+    /// response.
     pub fn encrypted(&self, key: u64, id: KeyId, version: u32, material: MaterialId, committed: Option<&KeyRecord>) {
         let mut wrong = Vec::new();
         wrong.extend(self.known.lock().take(key, id, version, material));
         match committed.map(|record| (record.id == id, record.version(version), record.primary)) {
-            None => wrong.push(format!("version {version} encrypted, and no key is committed")),
-            Some((false, ..)) => wrong.push(format!("{id} encrypted, and another key is committed")),
+            None => wrong.push(format!("version {version} encrypted, but no key is committed")),
+            Some((false, ..)) => wrong.push(format!("{id} encrypted, but another key is committed")),
             Some((true, None, primary)) => {
-                wrong.push(format!("version {version} encrypted, and {primary} is the newest that is committed"));
+                wrong.push(format!("version {version} encrypted, but {primary} is the newest that is committed"));
             }
             Some((true, Some(committed), primary)) => {
                 if committed.material != material || version > primary {
@@ -72,7 +73,7 @@ impl Known {
         versions.filter_map(|version| self.take(key, record.id, version.number, version.material)).collect()
     }
 
-    /// What is wrong with it, if anything is.
+    /// Records a version. Returns the problem if it contradicts an earlier observation.
     fn take(&mut self, key: u64, id: KeyId, version: u32, material: MaterialId) -> Option<String> {
         let (first_id, first_key) = (*self.ids.entry(key).or_insert(id), *self.keys.entry(id).or_insert(key));
         if (first_id, first_key) != (id, key) {
@@ -80,7 +81,7 @@ impl Known {
         }
         let first = *self.materials.entry((id, version)).or_insert(material);
         if first != material {
-            return Some(format!("version {version} has material {material}, and had {first}"));
+            return Some(format!("version {version} has material {material}, but had {first}"));
         }
         let (other, number) = *self.versions.entry(material).or_insert((id, version));
         ((other, number) != (id, version))
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
     use claviger_core::key::KeyVersion;
 
-    /// How many are broken after the honest beginning of two keys, and then this.
+    /// The number of violations after a valid history of two keys, followed by `then`.
     fn broken(then: impl FnOnce(&Versions)) -> usize {
         on_a_board(|board| {
             let versions = Versions::new(board.clone());

@@ -1,6 +1,6 @@
-//! The network in memory: the same encoded frames, the same certificates. Frames are late, lost, doubled, out of order, or
-//! stopped by a partition; they arrive although the caller has given up or died; an answer can be lost when the question
-//! was not.
+//! The simulated network. It carries the same encoded frames and certificates as the real one. Frames can be delayed,
+//! lost, duplicated, reordered or blocked by a partition. A request still arrives after its sender has timed out or
+//! crashed, and a response can be lost although its request arrived.
 
 mod badge;
 mod wires;
@@ -25,17 +25,17 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use wires::Wires;
 
-/// Who hears everything that passes.
+/// Observes all traffic between nodes.
 pub trait Tap: Send + Sync {
-    /// A frame has come to node `to`, and left `from` at `sent`: `from` may have died since, and begun another life.
-    /// Called for a doubled one each time, for a lost one never.
+    /// A frame that left `from` at `sent` has reached `to`. The sender may have restarted since. This is called for
+    /// each copy of a duplicated frame, and never for a lost one.
     fn request(&self, from: PeerCertificate, to: NodeId, sent: Instant, frame: &Frame);
 
-    /// The listener of node `from` has answered a frame of that kind of node `to`, who may never hear it.
+    /// Node `from` has responded to `request` of node `to`. The response may still be lost.
     fn answer(&self, from: NodeId, to: NodeId, question: &Frame, answer: &Result<Bytes, String>);
 }
 
-/// All wires, and who stands at them.
+/// The network: its links, and the nodes that listen on it.
 pub struct Hub {
     trace: Arc<Trace>,
     wires: Wires,
@@ -50,7 +50,7 @@ struct Station {
     context: Arc<Context>,
 }
 
-/// A frame on its way.
+/// A frame in flight.
 #[derive(Clone)]
 struct Flight {
     hub: Arc<Hub>,
@@ -63,101 +63,101 @@ struct Flight {
 }
 
 impl Hub {
-    /// Wires with nobody at them, and a seed of the trace's dice.
+    /// An empty network, seeded from the trace's generator.
     pub fn new(trace: Arc<Trace>, weather: Weather) -> Arc<Hub> {
         let seed = trace.roll(0..u64::MAX);
         Hub::seeded(trace, seed, weather)
     }
 
-    /// Wires with nobody at them, and a seed of their own.
+    /// An empty network with the given seed.
     pub fn seeded(trace: Arc<Trace>, seed: u64, weather: Weather) -> Arc<Hub> {
         let wires = Wires::new(seed, weather);
         Arc::new(Hub { trace, wires, stations: Mutex::default(), taps: Mutex::default() })
     }
 
-    /// Puts a node at an address. It shows a leaf certificate in DER, or what one would say.
+    /// Binds a node to an address. `certificate` is a leaf certificate in DER, or its parsed contents.
     pub fn listen(&self, address: &str, badge: impl Into<Badge>, listener: SharedListener, at: Arc<Context>) {
         let station = Station { badge: badge.into(), listener, context: at };
         self.stations.lock().insert(address.to_owned(), station);
     }
 
-    /// Takes whoever is there away.
+    /// Removes the listener at an address.
     pub fn leave(&self, address: &str) {
         self.stations.lock().remove(address);
     }
 
-    /// Lets `tap` hear everything from here on.
+    /// Shows all further traffic to `tap`.
     pub fn tap(&self, tap: Arc<dyn Tap>) {
         self.taps.lock().push(tap);
     }
 
-    /// Changes the weather.
+    /// Sets latency, loss and duplication for all links.
     pub fn weather(&self, weather: Weather) {
         self.wires.weather(weather);
     }
 
-    /// Cuts one direction.
+    /// Cuts the link from `from` to `to`, in that direction only.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.wires.cut(from, to);
     }
 
-    /// Mends every cut.
+    /// Restores all cut links.
     pub fn mend(&self) {
         self.wires.mend();
     }
 
-    /// Loses every frame of Raft from a node and to it, and nothing else.
+    /// Drops all Raft frames from and to a node. Other frames still pass.
     pub fn mute(&self, node: NodeId) {
         self.wires.mute(node);
     }
 
-    /// Loses them no more.
+    /// Delivers the Raft frames of these nodes again.
     pub fn unmute(&self, nodes: &[NodeId]) {
         self.wires.unmute(nodes);
     }
 
-    /// Lets so many bytes pass in a millisecond, from each node to each other, whatever the weather; any number when 0.
+    /// Limits the bandwidth of each link, independently of the fault options. 0 means unlimited.
     pub fn narrow(&self, bytes_per_ms: u64) {
         self.wires.narrow(bytes_per_ms);
     }
 
-    /// Puts some nodes so far from all others that a frame takes `us` microseconds longer, each way, whatever the weather.
+    /// Puts `remote` into another region: frames between the regions take `us` microseconds longer each way,
+    /// independently of the fault options.
     pub fn part(&self, far: BTreeSet<NodeId>, us: u64) {
         self.wires.part(far, us);
     }
 
-    /// Lets everything from `from` to `to` take `us` microseconds longer.
+    /// Adds `us` microseconds of latency to the link from `from` to `to`.
     pub fn slow(&self, from: NodeId, to: NodeId, us: u64) {
         self.wires.slow(from, to, us);
     }
 
-    /// Makes every slow direction as fast as the others.
+    /// Removes the added latency from all slow links.
     pub fn mend_slow(&self) {
         self.wires.mend_slow();
     }
 
-    /// From here on one chunk of a snapshot in `once_in` cuts its direction for `ms` milliseconds, itself not coming
-    /// through; none when 0.
+    /// From now on, one snapshot chunk in `once_in` is lost and cuts its link for `ms` milliseconds. 0 turns this off.
     pub fn cut_snapshots(&self, ms: u64, once_in: u64) {
         self.wires.cut_snapshots(ms, once_in);
     }
 
-    /// Completes when so many more pieces of a snapshot have left for a node: at least one.
+    /// Completes once `pieces` more snapshot chunks have been sent to node `to`. `pieces` must be at least 1.
     pub fn snapshot_to(&self, to: NodeId, pieces: u64) -> tokio::sync::oneshot::Receiver<()> {
         self.wires.snapshot_to(to, pieces)
     }
 
-    /// How many frames and answers have arrived, and how many were lost.
+    /// The number of frames and responses that were delivered, and the number that were lost.
     pub fn counts(&self) -> (u64, u64) {
         self.wires.counts()
     }
 
-    /// How many snapshots were cut in the middle, and how many frames were doubled.
+    /// The number of snapshot transfers that were cut, and the number of frames that were duplicated.
     pub fn rare_counts(&self) -> (u64, u64) {
         self.wires.rare_counts()
     }
 
-    /// Calls an address. Waits for ever when something on the way is lost.
+    /// Sends a request to an address. Never completes if the request or its response is lost.
     async fn carry(self: Arc<Self>, from: Badge, outside: bool, to: &str, frame: Frame) -> Result<Answer, CallFailed> {
         let Some(station) = self.stations.lock().get(to).cloned() else {
             runtime::sleep(self.wires.no_connection()).await;
@@ -170,10 +170,10 @@ impl Hub {
         };
         let (tx, rx) = oneshot::channel();
         let flight = Flight { hub: self, from: here, station, there, outside, sent: Instant::now(), frame };
-        // Not a task of the caller: what was sent arrives, whatever becomes of the sender.
+        // A separate task, so that the frame arrives even if the sender crashes.
         tokio::spawn(async move {
             if let Some(answer) = flight.go().await {
-                // A caller that has given up does not want to know.
+                // The send fails if the caller has timed out.
                 let _ = tx.send(answer);
             }
         });
@@ -186,7 +186,7 @@ impl Hub {
     fn note(&self, at: NodeId, from: NodeId, frame: &Frame) {
         let digest = crypto::sha256(&[&frame.body]);
         let digest = u32::from_be_bytes([digest.0[0], digest.0[1], digest.0[2], digest.0[3]]);
-        self.trace.note(at.0, &format!("hears n{from} {:?} {} {digest:08x}", frame.kind, frame.body.len()));
+        self.trace.note(at.0, &format!("receives from n{from} {:?} {} {digest:08x}", frame.kind, frame.body.len()));
     }
 
     fn tell(&self, what: impl Fn(&dyn Tap)) {
@@ -196,7 +196,7 @@ impl Hub {
 }
 
 impl Flight {
-    /// There and back. Nothing when it, or its answer, was lost.
+    /// Delivers the request and carries the response back. Returns `None` if either is lost.
     async fn go(self) -> Option<Result<Answer, CallFailed>> {
         let (here, there) = (self.from.claims, self.there.claims);
         if !self.outside {
@@ -225,7 +225,7 @@ impl Flight {
         })
     }
 
-    /// Connections lose nothing and double nothing; what comes twice is what is sent again: by the ledger, nothing else.
+    /// A connection never duplicates a frame. Duplicates come only from retries, and only the ledger retries.
     fn may_come_twice(&self) -> bool {
         matches!(
             self.frame.kind,
@@ -233,7 +233,7 @@ impl Flight {
         )
     }
 
-    /// The same frame once more. Nobody waits for its answer.
+    /// Delivers a duplicate after a delay, and discards its response.
     async fn again(self, later: Duration) {
         tokio::time::sleep(later).await;
         self.handle().await;
@@ -243,7 +243,8 @@ impl Flight {
         self.hub.wires.hop(from, to, self.outside, bytes).await
     }
 
-    /// What the listener says, as a task of its node; nothing when that node dies of it, or before.
+    /// Runs the target's listener as a task of its node. Returns `None` if the node has crashed, or crashes before it
+    /// responds.
     async fn handle(&self) -> Option<Result<Bytes, String>> {
         let Flight { hub, from, station, there, sent, frame, .. } = self;
         if station.context.is_dead() {
@@ -258,7 +259,7 @@ impl Flight {
     }
 }
 
-/// One end of the wires.
+/// One node's access to the simulated network.
 pub struct Endpoint {
     hub: Arc<Hub>,
     badge: Badge,
@@ -266,13 +267,13 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// A node's end. It shows a leaf certificate in DER, or what one would say.
+    /// A node's endpoint. `certificate` is a leaf certificate in DER, or its parsed contents.
     pub fn new(hub: Arc<Hub>, badge: impl Into<Badge>) -> Endpoint {
         Endpoint { hub, badge: badge.into(), outside: false }
     }
 
-    /// The end of a stranger, whose certificate may be stolen: he stands somewhere else than the node that it names, so
-    /// that its cuts and slow directions are not his.
+    /// An attacker's endpoint, possibly with a stolen certificate. It is not on the host of the node that the
+    /// certificate names, so that node's cut and slow links do not affect it.
     pub fn outside(hub: Arc<Hub>, badge: impl Into<Badge>) -> Endpoint {
         Endpoint { outside: true, ..Endpoint::new(hub, badge) }
     }
@@ -291,7 +292,7 @@ impl Network for Endpoint {
     }
 }
 
-/// Makes a frame. For tests.
+/// Creates a frame. For tests.
 pub fn frame(kind: FrameKind, body: Vec<u8>) -> Frame {
     Frame { kind, body: Bytes::from(body) }
 }

@@ -1,4 +1,4 @@
-//! The state of the wires: weather, cuts, slow directions; and their dice. Knows nothing of who stands at them.
+//! Decides the fate of each frame: latency, loss, duplication and partitions. It does not know which nodes listen.
 
 use crate::dice::Dice;
 use claviger_core::name::NodeId;
@@ -12,23 +12,23 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// How bad the network is.
+/// Latency, loss and duplication, for all links.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Weather {
-    /// One frame in so many is lost; none when 0.
+    /// One frame in this many is lost. 0 means never.
     pub lost_once_in: u64,
-    /// One frame in so many is late by up to `late_us_max`; none when 0.
+    /// One frame in this many is delayed by up to `late_us_max`. 0 means never.
     pub late_once_in: u64,
-    /// Most that a late frame is late, in microseconds.
+    /// The longest extra delay, in microseconds.
     pub late_us_max: u64,
-    /// How long one way takes, in microseconds.
+    /// The one-way latency, in microseconds.
     pub hop_us: Range<u64>,
-    /// One request in so many is heard a second time, a little later; none when 0.
+    /// One request in this many is delivered again a little later. 0 means never.
     pub duplicated_once_in: u64,
 }
 
 impl Weather {
-    /// Nothing is lost, late or doubled.
+    /// No frame is lost, delayed or duplicated.
     pub const FAIR: Weather =
         Weather { lost_once_in: 0, late_once_in: 0, late_us_max: 0, hop_us: 200..3_000, duplicated_once_in: 0 };
 }
@@ -39,9 +39,9 @@ impl Default for Weather {
     }
 }
 
-/// From whom to whom.
+/// A directed link: sender and receiver.
 type Way = (NodeId, NodeId);
-/// A direction, and whether it is that of long frames, which have a connection of their own.
+/// A link, and whether this is its separate connection for large frames.
 type Lane = (Way, bool);
 
 pub(super) struct Wires(Mutex<State>);
@@ -50,20 +50,20 @@ struct State {
     weather: Weather,
     chances: Chances,
     cut: BTreeSet<Way>,
-    /// Cut until then, because of a snapshot.
+    /// Links that a snapshot chunk has cut, and when each heals.
     cut_until: BTreeMap<Way, Instant>,
     slow_us: BTreeMap<Way, u64>,
-    /// Nodes of another region, and how much longer a frame takes between it and the others, in microseconds.
+    /// The nodes of the remote region, and the extra latency between the regions in microseconds.
     far: (BTreeSet<NodeId>, u64),
-    /// Bytes that pass in a millisecond, each way; all at once when 0.
+    /// The bandwidth of each link. 0 means unlimited.
     bytes_per_ms: u64,
-    /// Until when what was sent before takes to pass.
+    /// When each connection finishes sending its earlier frames.
     busy: BTreeMap<Lane, Instant>,
-    /// Whose frames of Raft are lost, sent or received.
+    /// Nodes whose Raft frames are dropped, in both directions.
     mute: BTreeSet<NodeId>,
-    /// For how many milliseconds a snapshot is cut, and once in how many chunks.
+    /// How many milliseconds a cut lasts, and one in how many snapshot chunks causes one.
     cut_snapshots: (u64, u64),
-    /// Who wants to be told when so many more pieces of a snapshot have left for a node.
+    /// Tasks that wait until a number of snapshot chunks have been sent to a node.
     lookouts: Vec<Lookout>,
     delivered: u64,
     lost: u64,
@@ -77,7 +77,7 @@ struct Lookout {
     seen: oneshot::Sender<()>,
 }
 
-/// Dice for each kind of fault, so that one that is switched off moves no other.
+/// One generator for each kind of network fault, so that disabling one kind does not shift the others.
 struct Chances {
     hop: Dice,
     late: Dice,
@@ -158,7 +158,7 @@ impl Wires {
         self.0.lock().mute.retain(|mute| !nodes.contains(mute));
     }
 
-    /// Whether a frame is lost because Raft is mute at either end.
+    /// True if this is a Raft frame and Raft is blocked at either end. The frame then counts as lost.
     pub(super) fn is_mute(&self, from: NodeId, to: NodeId, frame: &Frame) -> bool {
         let mut state = self.0.lock();
         let lost = frame.kind == FrameKind::Raft && (state.mute.contains(&from) || state.mute.contains(&to));
@@ -186,7 +186,7 @@ impl Wires {
         (state.snapshots_cut, state.doubled)
     }
 
-    /// Carries so many bytes one way, on the world's time. Whether they arrive.
+    /// Sends `bytes` one way, in simulated time. Returns true if they arrive.
     pub(super) async fn hop(&self, from: NodeId, to: NodeId, outside: bool, bytes: usize) -> bool {
         let way = (!outside).then_some((from, to));
         let (us, lost) = {
@@ -199,17 +199,17 @@ impl Wires {
         self.0.lock().arrive(way, lost)
     }
 
-    /// How long it takes to find out that nobody listens.
+    /// How long a connection attempt takes to fail.
     pub(super) fn no_connection(&self) -> Duration {
         let us = self.0.lock().hop_us();
         Duration::from_micros(us)
     }
 
-    /// Whether a request that has arrived is heard again, and how much later.
+    /// Decides whether a delivered request is duplicated, and returns the duplicate's delay.
     pub(super) fn doubled(&self, frame: &Frame) -> Option<Duration> {
         let mut state = self.0.lock();
         let usual = state.weather.duplicated_once_in;
-        // There are few of these, and an old one that comes again is worth seeing.
+        // Snapshot chunks are rare and late duplicates of them find bugs, so they have their own rate.
         let snapshot = usual > 0 && frame.body.len() > SMALL_BYTES && is_snapshot(frame);
         let once_in = if snapshot { SNAPSHOTS_DOUBLED_ONCE_IN } else { usual };
         if !state.chances.doubled.once_in(once_in) {
@@ -219,7 +219,7 @@ impl Wires {
         Some(Duration::from_micros(state.chances.doubled.spread(DOUBLED_LATER_US.start, DOUBLED_LATER_US.end)))
     }
 
-    /// Sees a frame off. One that carries a piece of a snapshot may bring its own way down.
+    /// Called for each frame sent. A snapshot chunk wakes its waiters, and may cut its own link.
     pub(super) fn meet(&self, from: NodeId, to: NodeId, frame: &Frame) {
         let mut state = self.0.lock();
         let (ms, once_in) = state.cut_snapshots;
@@ -235,17 +235,17 @@ impl Wires {
 }
 
 impl State {
-    /// Tells whoever has waited for the last of so many pieces.
+    /// Counts a snapshot chunk for node `to`, and wakes the waiters that have seen enough.
     fn look_out(&mut self, to: NodeId) {
         self.lookouts.iter_mut().filter(|lookout| lookout.to == to).for_each(|lookout| lookout.left -= 1);
         for lookout in self.lookouts.extract_if(.., |lookout| lookout.left == 0) {
-            // Whoever waits no longer does not want to know.
+            // The send fails if the waiter has timed out.
             let _ = lookout.seen.send(());
         }
     }
 
-    /// How long something of that length takes to leave, behind what was sent before it, in microseconds. Who sent that may
-    /// have given up: it passes all the same.
+    /// Queues `bytes` behind earlier frames, and returns the microseconds until they are sent. Earlier frames use
+    /// bandwidth even if their sender has timed out.
     fn pass(&mut self, way: Option<Way>, bytes: u64) -> u64 {
         let Some(way) = way.filter(|_| self.bytes_per_ms > 0) else { return 0 };
         let now = Instant::now();
@@ -254,7 +254,7 @@ impl State {
         (*free - now).as_micros() as u64
     }
 
-    /// How long the way takes, in microseconds, and whether the thing is lost on it.
+    /// Draws a frame's latency in microseconds, and whether the frame is lost.
     fn depart(&mut self, way: Option<Way>) -> (u64, bool) {
         let usual = self.hop_us();
         let dice = &self.chances.late;
@@ -267,7 +267,8 @@ impl State {
         (usual + late + slow + distance, lost)
     }
 
-    /// Whether it comes out at the other end: a way that was cut meanwhile lets nothing through.
+    /// Counts a frame as delivered or lost, and returns true if it is delivered. It is also lost if its link was cut in
+    /// flight.
     fn arrive(&mut self, way: Option<Way>, lost: bool) -> bool {
         let lost = lost || self.is_cut(way);
         if lost {
@@ -298,11 +299,11 @@ fn is_snapshot(frame: &Frame) -> bool {
     frame.kind == FrameKind::Raft && carries(frame).unwrap_or(false)
 }
 
-/// Longer frames go over a connection of their own, as the daemon has it.
+/// Larger frames use a separate connection, as in the daemon.
 const LONG_BYTES: u64 = 64 << 10;
-/// Shorter frames are not opened to see whether they carry a piece of a snapshot: heartbeats are most of them.
+/// Smaller frames, mostly heartbeats, are not decoded to look for snapshot chunks.
 const SMALL_BYTES: usize = 512;
-/// How often such a piece comes twice where anything does.
+/// While duplication is on, one snapshot chunk in this many is duplicated.
 const SNAPSHOTS_DOUBLED_ONCE_IN: u64 = 3;
-/// How much later a doubled request is heard again, in microseconds.
+/// The delay of a duplicate, in microseconds.
 const DOUBLED_LATER_US: Range<u64> = 100..3_000_000;

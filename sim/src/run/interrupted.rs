@@ -1,5 +1,5 @@
-//! Keys or shares that are changed while clients work, and power that is cut in the middle of it. Tried for one moment after the
-//! other, it interrupts every step.
+//! Cuts the power in the middle of a change of keys, shares or slots, while clients work. Tests repeat this with a
+//! growing delay, to interrupt every step of the change.
 
 use super::Stage;
 use crate::clients::Client;
@@ -15,40 +15,41 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// What is told when there was nothing left to interrupt.
-pub const TOO_LATE: &str = "power is cut when all is done";
-/// What is told whenever something was written, while records follow another barrier term.
-pub const A_STEP: &str = "something was written";
-/// Clients work for so long before.
+/// The event that is logged if the change had finished before the power cut.
+pub const TOO_LATE: &str = "power cut after the change has finished";
+/// The event that is logged for each write while records are re-encrypted under a new barrier term.
+pub const A_STEP: &str = "a write during re-encryption";
+/// How long clients work before the change starts.
 const AT_WORK: Duration = Duration::from_secs(5);
-/// How often the change is asked for again, once everybody is open.
+/// Most attempts to repeat the change after all nodes are unsealed again.
 const TRIES: usize = 20;
-/// Longest until records have followed another barrier term.
+/// How long re-encrypting all records under a new barrier term may take.
 const FOLLOW_MAX: Duration = Duration::from_secs(600);
-/// How long one waits before. A barrier term is refused until all records have followed the last one.
+/// The pause between two attempts. A new barrier term is refused until all records use the previous one.
 const BETWEEN: Duration = Duration::from_secs(10);
-/// Who is asked for it.
+/// The node that receives the request for the change.
 const ASKED: NodeId = NodeId(1);
 
-/// What is changed.
+/// The change to interrupt.
 #[derive(Clone, Copy, Debug)]
 pub enum Change {
-    /// Another root key, and with it another barrier term.
+    /// Rotates the root key, which also starts a new barrier term.
     RootKey,
-    /// Another barrier term alone.
+    /// Starts a new barrier term.
     BarrierTerm,
-    /// The same, until all records have followed it and the one before is forgotten. Nobody else is at work then.
+    /// Starts a new barrier term, and waits until all records are re-encrypted and the old term is dropped. No clients
+    /// run.
     Records,
-    /// New shares, in the hands of the same custodians or of others.
+    /// Deals new shares, to the same custodians or to others.
     Shares,
-    /// One more slot that an HSM locks, and one less.
+    /// Adds an HSM slot, and removes one.
     Slots,
-    /// That it takes custodians and an HSM, and that it takes either.
+    /// Makes unsealing require both custodians and an HSM, and then either.
     Both,
 }
 
 impl Change {
-    /// Asks for it the nth time. Whether it is known to have come about.
+    /// Makes attempt number `nth` of the change. Returns true if it is known to have completed.
     async fn make(self, scene: Arc<Scene>, nth: usize) -> bool {
         let dice = scene.dice(&format!("change {nth}"));
         match self {
@@ -58,51 +59,53 @@ impl Change {
             Change::Shares => deal(&scene, &dice).await,
             Change::Slots => adds(&scene, ASKED, &dice).await && removes(&scene, ASKED, &dice).await,
             Change::Both => {
-                // That it is so already is refused, and as good.
+                // This is refused if both are already required, which is just as good.
                 requires(&scene, ASKED, true, &dice).await;
                 requires(&scene, ASKED, false, &dice).await
             }
         }
     }
 
-    /// Whether it wants HSMs, each with a slot.
+    /// True if the change needs an HSM with a slot on every node.
     pub fn is_of_slots(self) -> bool {
         matches!(self, Change::Slots | Change::Both)
     }
 }
 
-/// Waits until one barrier term seals all records, through whatever lives of the node that was asked: what goes on in the
-/// background needs nobody to begin it again.
+/// Waits until all records use one barrier term. The called node may restart meanwhile: re-encryption must resume by
+/// itself.
 async fn all_follow(scene: &Scene) -> bool {
-    let (since, eye) = (scene.trace.elapsed(), scene.eye.get().expect("the cluster was founded"));
+    let (since, eye) = (scene.trace.elapsed(), scene.eye.get().expect("the cluster is initialized"));
     let follow = || scene.cluster.life(ASKED).is_some_and(|life| eye.terms(&life.node.ledger().view()) == 1);
     while !follow() && scene.trace.elapsed() - since < FOLLOW_MAX {
         let mut revision = scene.cluster.life(ASKED).map(|life| life.node.ledger().subscribe());
         let written = async {
             if let Some(revision) = &mut revision { revision.changed().await.is_ok() } else { pending().await }
         };
-        // A node that ends does not say so.
+        // A node that crashes sends no notification, so the wait needs a timeout.
         if tokio::time::timeout(BETWEEN, written).await == Ok(true) {
             scene.trace.tell(ASKED.0, A_STEP);
         }
     }
-    scene.board.expect(Invariant::Liveness, follow(), || "records do not follow the newest barrier term".to_owned());
+    scene.board.expect(Invariant::Liveness, follow(), || {
+        "records are not re-encrypted under the newest barrier term".to_owned()
+    });
     follow()
 }
 
-/// Whose power is cut.
+/// Which nodes lose power.
 #[derive(Clone, Copy, Debug)]
 pub enum Power {
-    /// That of all nodes at once.
+    /// All nodes at once.
     Everybodys,
-    /// That of the node that was asked.
+    /// The node that received the request.
     Asked,
-    /// That of the leader.
+    /// The leader.
     Leaders,
 }
 
 impl Power {
-    /// All of them.
+    /// All targets.
     pub const ALL: [Power; 3] = [Power::Everybodys, Power::Asked, Power::Leaders];
 
     fn nodes(self, scene: &Scene) -> Vec<NodeId> {
@@ -114,30 +117,30 @@ impl Power {
     }
 }
 
-/// One change that is interrupted.
+/// A change, and the power cut that interrupts it.
 #[derive(Clone, Copy, Debug)]
 pub struct Interrupt {
-    /// What is changed.
+    /// The change to interrupt.
     pub change: Change,
-    /// Whose power is cut.
+    /// Which nodes lose power.
     pub power: Power,
-    /// How long after the change was asked for.
+    /// The delay between the request for the change and the power cut.
     pub after: Duration,
 }
 
 impl Interrupt {
-    /// Whoever asked for the change goes on with it, as far as they come.
+    /// Starts the change, and cuts the power after the delay. Returns the task of the change, which keeps running.
     async fn strikes(self, scene: &Arc<Scene>) -> JoinHandle<bool> {
         let changing = tokio::spawn(self.change.make(scene.clone(), 0));
         tokio::time::sleep(self.after).await;
-        scene.trace.tell(0, if changing.is_finished() { TOO_LATE } else { "power is cut in the middle" });
+        scene.trace.tell(0, if changing.is_finished() { TOO_LATE } else { "power cut during the change" });
         for node in self.power.nodes(scene) {
             scene.cluster.crash(node).await;
         }
         changing
     }
 
-    /// What was begun stands in nobody's way.
+    /// Checks that the interrupted change does not block a new attempt.
     async fn comes_about(self, scene: &Arc<Scene>) {
         let mut done = false;
         for nth in 1..=TRIES {
@@ -146,12 +149,14 @@ impl Interrupt {
                 done = self.change.make(scene.clone(), nth).await;
             }
         }
-        scene.board.expect(Invariant::Liveness, done, || format!("{:?} cannot be changed any more", self.change));
+        scene.board.expect(Invariant::Liveness, done, || {
+            format!("{:?} cannot be repeated after the interruption", self.change)
+        });
     }
 }
 
 impl Stage {
-    /// In the place of load and faults: a change that is interrupted, and made once more.
+    /// Replaces the phase of load and faults: interrupts one change, and then repeats it.
     pub(super) async fn interrupted(&self, interrupt: Interrupt) {
         let scene = &self.scene;
         let people = tokio::spawn(custody(scene.clone(), 0));
@@ -171,7 +176,7 @@ impl Stage {
         let changing = interrupt.strikes(scene).await;
         self.all_open().await;
         if let Err(panic) = changing.await {
-            scene.board.broke(Invariant::Sound, format!("whoever asked for a change panicked: {panic}"));
+            scene.board.broke(Invariant::Sound, format!("the task that requested the change panicked: {panic}"));
         }
         interrupt.comes_about(scene).await;
         self.all_open().await;

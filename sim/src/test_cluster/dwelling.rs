@@ -1,4 +1,4 @@
-//! What is known of one node, whether it is on or off.
+//! The simulator's record of one node, whether it is up or down.
 
 use super::Life;
 use crate::dice::number_of;
@@ -13,54 +13,55 @@ use claviger_env::runtime::Context;
 use claviger_env::stand_ins::SoftHsm;
 use std::sync::Arc;
 
-/// What outlives a crash.
+/// The host of one node: everything that outlives a crash, and what the simulator expects of the node.
 pub(super) struct Dwelling {
     pub disk: SimDisk,
     pub hsm: Arc<SoftHsm>,
     pub key: SigningKey,
     pub der: Arc<[u8]>,
-    /// Where it has listened; the last is where it listens now.
+    /// All addresses that it has had. The last is the current one.
     pub addresses: Vec<String>,
     pub life: Option<Life>,
-    /// The tasks of a life that has not come to the end of its start.
+    /// The runtime context of a process that is still starting.
     pub nascent: Option<Arc<Context>>,
-    /// Whether its power is being cut: the next life would else write to a disk that is yet to lose what waits.
+    /// True during a power cut. A new process must not start before the disk has lost its unsynced data.
     pub falling: bool,
     pub lives: u64,
-    /// Why it stays off for good.
+    /// Why the node is permanently lost, if it is.
     pub lost: Option<String>,
-    /// Whether its disk was wiped: whoever starts on it is nobody's member.
+    /// True if its disk was wiped. A process on that disk is not a member.
     pub wiped: bool,
-    /// Whether its disk was put back to what it was before: it must end, and say why, as soon as it can ask anybody.
+    /// True if its disk was rolled back. The node must exit with that reason as soon as it reaches its peers.
     pub set_back: bool,
-    /// Whether somebody means it to be off for now.
+    /// True while a fault keeps the node down.
     pub off: bool,
-    /// Whether a fault has just given it a reason to end by itself, or not to start: until it has started well again.
+    /// True if a disk fault allows the node to exit or to fail its start. A successful start clears this.
     pub excused: bool,
-    /// After which log entry a bit flipped in its memory: until it ends, or starts well again.
+    /// The log entry after which a bit flipped in its memory. A successful start or an installed snapshot clears this.
     pub astray: Option<u64>,
-    /// Whether its disk was damaged: any reason not to start is a good one.
+    /// True if its disk was corrupted or rolled back. The node may then refuse to start for any reason.
     pub hurt: bool,
-    /// Whether it belongs to the cluster, or is on its way into it.
+    /// True if it is a member, or is joining.
     pub belongs: bool,
-    /// Whether it votes, as far as whoever changes the members knows: of these at most a minority may be lost.
+    /// True if it is a voter, as far as the membership workload knows. At most a minority of the voters may be lost.
     pub counts: bool,
-    /// Whether it has joined, and never votes.
+    /// True if it has joined as a permanent learner.
     pub follows: bool,
-    /// Its leave to join.
+    /// Its join ticket.
     pub ticket: Option<String>,
-    /// Whether it may end to carry a mandate out.
+    /// True if it may exit to carry out a mandate.
     pub inherits: bool,
-    /// Whether another node goes on alone too, which it can reach.
+    /// True if it can reach another node that was recovered separately.
     pub torn: bool,
-    /// Whether it was lost with others, and has come back: it must hear that it has left.
+    /// True if it was lost with the quorum and then revived. It must learn that it was removed.
     pub back: bool,
-    /// Whether it may refuse a snapshot: a bit flipped of one that it was taking in, or in the memory of whoever sends one.
+    /// True if it may refuse a snapshot, because a bit flipped in its staged snapshot or in the memory of a possible
+    /// sender.
     pub may_refuse: bool,
 }
 
 impl Dwelling {
-    /// Of a node that is off, on a disk with nothing on it.
+    /// A machine with an empty disk, whose node is down.
     pub fn new(plan: &Plan, trace: &Arc<Trace>, number: u64, belongs: bool) -> Dwelling {
         let (key, der) = node_papers(plan.seed, NodeId(number));
         let disk = SimDisk::seeded(trace.clone(), number_of(plan.seed, &format!("disk {number}")));
@@ -93,17 +94,17 @@ impl Dwelling {
         }
     }
 
-    /// Where it listens.
+    /// Its current address.
     pub fn address(&self) -> &str {
-        self.addresses.last().expect("it has listened somewhere since it was built")
+        self.addresses.last().expect("a machine always has an address")
     }
 
-    /// Whether it is not lost for good, nor about to be.
+    /// True if the node is not permanently lost, nor about to be.
     pub fn is_sound(&self) -> bool {
         self.lost.is_none() && self.on_its_own_disk() && self.astray.is_none()
     }
 
-    /// Whether it stands on the disk that it should, as far as anybody knows.
+    /// True if its disk was neither wiped nor rolled back.
     pub fn on_its_own_disk(&self) -> bool {
         !self.wiped && !self.set_back
     }

@@ -1,4 +1,4 @@
-//! How nodes end by themselves, or do not start: each must have a reason that a fault has given it, and name it.
+//! Checks nodes that exit or fail to start. Each must give a reason that an injected fault explains.
 
 use super::dwelling::Dwelling;
 use super::{Life, RETIRES, TestCluster};
@@ -8,21 +8,21 @@ use claviger_env::runtime::Context;
 use claviger_server::StartFailed;
 use std::sync::Arc;
 
-/// How a node says that what it has stored is not what it had computed.
+/// Part of a node's message when its stored state does not match its hash.
 const HASH_DIFFERS: &str = "the state does not match its hash";
-/// What a node says of a disk that was put back.
+/// Part of a node's message when it detects a disk rollback.
 const WENT_BACK: &str = "went back in time";
-/// What a node says that has met another one which goes on alone too.
+/// Part of a node's message when it meets another node that was recovered separately.
 const TORN: &str = "two nodes have each begun";
 
 impl TestCluster {
-    /// A node that does not start says why: fine for one whose disk was hurt.
+    /// Cleans up after a failed start, and checks that a fault explains the error.
     pub(super) fn not_started(&self, id: NodeId, context: &Context, why: &StartFailed) {
         self.hub.leave(&self.address(id));
         context.kill();
-        // The process has ended: what its disk had refused it, it may be granted the next time.
+        // The process has exited. Clear the disk's errors, so that the next start can write again.
         self.disk(id).crash();
-        self.trace.tell(id.0, &format!("does not start: {why}"));
+        self.trace.tell(id.0, &format!("fails to start: {why}"));
         let by_disk = why.to_string().contains("the disk failed");
         let (good, for_good) = self.dwellings.lock().get_mut(&id).map_or((false, false), |dwelling| {
             dwelling.nascent = None;
@@ -33,14 +33,15 @@ impl TestCluster {
         if for_good {
             self.lose(id, &why.to_string());
         }
-        self.board.expect(Invariant::Sound, good, || format!("node {id} does not start, for no fault: {why}"));
+        self.board
+            .expect(Invariant::Sound, good, || format!("node {id} fails to start, and no fault explains it: {why}"));
     }
 
-    /// Waits for the node to end by itself, as the daemon does, and switches it off then.
+    /// Spawns a task that waits for the node to exit, as the daemon does, and then takes the process down.
     pub(super) fn watch(self: &Arc<Self>, life: Life) {
         let (cluster, (said, saying)) = (self.clone(), tokio::sync::oneshot::channel());
         let node = life.node.clone();
-        // In the node's context, so that nothing of it is kept when its power is cut.
+        // This runs in the node's context, so that a power cut drops its reference to the node.
         drop(life.context.spawn(async move { said.send(node.ended().await.why) }));
         let (id, context) = (life.id, Arc::downgrade(&life.context));
         tokio::spawn(async move {
@@ -53,7 +54,7 @@ impl TestCluster {
     }
 
     fn ended(&self, id: NodeId, why: &str) {
-        self.trace.tell(id.0, &format!("ends by itself: {why}"));
+        self.trace.tell(id.0, &format!("exits: {why}"));
         let is = |what: fn(&Dwelling) -> bool| self.dwellings.lock().get(&id).is_some_and(what);
         let removed = why.contains("was removed from its cluster");
         let leaves = removed && is(|d| d.lost.as_deref() == Some(RETIRES));
@@ -72,11 +73,11 @@ impl TestCluster {
         }
         let by_disk = why.contains("the disk failed") || why.contains("Raft stopped") || why.contains("data folder");
         if why.contains("differs from the cluster's") || why.contains(HASH_DIFFERS) {
-            self.board.expect(Invariant::States, is(|d| d.astray.is_some()), || format!("node {id} ended: {why}"));
-            // Started again it refuses, unless the flip had not come to its disk.
+            self.board.expect(Invariant::States, is(|d| d.astray.is_some()), || format!("node {id} exited: {why}"));
+            // After a restart it refuses to run, unless the flip had not reached its disk.
             return;
         }
         let good = by_disk && is(|d| d.excused);
-        self.board.expect(Invariant::Sound, good, || format!("node {id} ended by itself: {why}"));
+        self.board.expect(Invariant::Sound, good, || format!("node {id} exited, and no fault explains it: {why}"));
     }
 }

@@ -1,5 +1,5 @@
-//! Where nodes listen: hosts move, the addresses that they leave are taken by others, and what a node was configured with may
-//! be all that it has to find anybody.
+//! The nodes' addresses. A node can restart at a new address, and another node can take over its old one. A node's
+//! configuration may be its only way to find the others.
 
 use super::TestCluster;
 use super::dwelling::Dwelling;
@@ -9,18 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 impl TestCluster {
-    /// Where a node listens, or will when it is on.
+    /// The address at which a node listens, or will listen when it is up.
     pub fn address(&self, id: NodeId) -> String {
         self.dwellings.lock()[&id].address().to_owned()
     }
 
-    /// Nobody moves any more.
+    /// Keeps all addresses as they are from now on.
     pub fn moves_no_more(&self) {
         self.moving.store(false, Ordering::Relaxed);
     }
 
-    /// Once in a while a host that was switched off comes back elsewhere: where nobody has been, or where another one was
-    /// before. Whoever runs it tells it where everybody is; the others it must tell itself.
+    /// Sometimes gives a crashed node another address: a new one, or one that another node has left. Its configuration
+    /// gets the current addresses of the others, but it must announce its own address itself.
     pub(super) fn may_move(&self, id: NodeId) {
         let dice = Dice::of(self.plan.seed, &format!("moves of node {id} at {:?}", self.trace.elapsed()));
         if !self.moving.load(Ordering::Relaxed) || !dice.once_in(self.plan.moves_once_in) {
@@ -38,9 +38,9 @@ impl TestCluster {
         dwellings.entry(id).and_modify(|dwelling| dwelling.addresses.push(to));
     }
 
-    /// Whose address a node is configured with, and what that is now. Who comes later is named in nobody's configuration, and
-    /// names nobody; who comes last names all that there were. Where hosts move, all are named: whoever is off while all others
-    /// move could be found by nobody else.
+    /// The current addresses of the nodes in the configuration of `node`. Initial nodes list each other. Nodes that
+    /// join later list only themselves, and the restore machine lists all earlier nodes. If addresses can change, all
+    /// members are listed: otherwise a node that is down while all others move could not find them.
     pub(super) fn known(&self, node: NodeId, dwellings: &BTreeMap<NodeId, Dwelling>) -> BTreeMap<NodeId, String> {
         let others = match node.0 {
             founder if founder <= self.plan.nodes => self.plan.nodes,

@@ -1,4 +1,4 @@
-//! Scenarios that are written by hand, in the simulated world.
+//! Hand-written scenarios that run in the simulator.
 
 mod interrupted;
 mod proposals;

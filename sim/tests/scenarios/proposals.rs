@@ -1,4 +1,4 @@
-//! What a proposer is told is what happens.
+//! The outcome that a proposer receives must be what really happens.
 
 use claviger_core::name::{NodeId, TxnId};
 use claviger_core::record::View;
@@ -26,8 +26,8 @@ fn txn(ledger: &Ledger, key: u64) -> Txn {
     }
 }
 
-/// Found by the smoke: two transactions waited in one batch while nobody led; the impatient one was told that it surely
-/// did not happen, and then the whole batch went in for the sake of the patient one.
+/// Regression test. Two transactions waited in one batch while there was no leader. The one with the short timeout was
+/// reported as definitely failed, and then the whole batch was committed for the other one.
 async fn given_up_in_company() {
     let trace = Arc::new(Trace::new(1116, None));
     let mut cluster = Cluster::new(1116, Timings::default(), trace, FAIR, Honesty::Honest);
@@ -35,7 +35,7 @@ async fn given_up_in_company() {
         cluster.start(NodeId(n)).await.unwrap();
     }
     assert_eq!(cluster.init().await, Outcome::Accepted(1));
-    // A leader that is cut off takes nothing once its lease has run out, and does not know of another one.
+    // An isolated leader accepts nothing once its lease has expired, and knows no other leader.
     let here = cluster.leader().unwrap();
     let ledger = cluster.ledger(here).unwrap();
     let others = (1..=3).map(NodeId).filter(|n| *n != here);

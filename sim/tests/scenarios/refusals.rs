@@ -1,4 +1,4 @@
-//! Who may not speak to a ledger, and which data folders it does not take. Each time the next good call succeeds.
+//! The peers and data folders that a ledger refuses. After each refusal, the next valid call succeeds.
 
 use bytes::Bytes;
 use claviger_core::codec::Canonical;
@@ -44,7 +44,7 @@ async fn read_index(cluster: &Cluster, node: NodeId) -> Result<Revision, Unavail
     cluster.run_on(node, async move { ledger.read_index(LIMIT).await }).await.unwrap()
 }
 
-/// Asks the leader for a barrier as node `from`, after `spoil` had its way with envelope and certificate.
+/// Asks the leader for a read index as another member, after `tamper` has changed the envelope and the certificate.
 async fn ask(cluster: &Cluster, spoil: impl FnOnce(&mut Envelope, &mut PeerCertificate)) -> Result<Bytes, String> {
     let leader = cluster.leader().unwrap();
     let from = NodeId(leader.0 % 3 + 1);
@@ -64,7 +64,7 @@ async fn ask(cluster: &Cluster, spoil: impl FnOnce(&mut Envelope, &mut PeerCerti
     cluster.run_on(leader, hearing).await.unwrap()
 }
 
-/// Asks every other node, as `leader`, whether it follows the leader of that term.
+/// Asks every other node, as `leader`, whether it follows the leader of this term.
 async fn follow(cluster: &Cluster, leader: NodeId, term: u64, committed: bool) -> Vec<Verdict> {
     let lineage = cluster.ledger(leader).unwrap().lineage().unwrap();
     let mut said = Vec::new();

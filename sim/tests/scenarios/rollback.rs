@@ -1,5 +1,5 @@
-//! Disks that went back in time, under a ledger alone: who notices, by what, and what the node does not do any more. And
-//! what a node does while it still asks.
+//! Disk rollbacks under a bare ledger: which node detects them, by what evidence, and what the affected node stops
+//! doing. Also the behaviour of a node while its rollback check is still running.
 
 use claviger_core::name::NodeId;
 use claviger_core::txn::Outcome;
@@ -38,7 +38,7 @@ async fn read_index(cluster: &Cluster, node: NodeId) -> Result<Revision, Unavail
     cluster.run_on(node, async move { ledger.read_index(LIMIT).await }).await.unwrap()
 }
 
-/// One more transaction, through whoever leads.
+/// Commits one transaction through the leader.
 async fn change(cluster: &Cluster) {
     read_index(cluster, NodeId(1)).await.unwrap();
     let leader = cluster.leader().unwrap();
@@ -47,7 +47,7 @@ async fn change(cluster: &Cluster) {
     assert!(matches!(told, Ok(Outcome::Accepted(_))), "{told:?}");
 }
 
-/// What node 3 ended of.
+/// The rollbacks that node 3 has reported as fatal errors.
 fn rolled_back(cluster: &Cluster) -> Vec<RolledBack> {
     let fatal = cluster.fatal().into_iter().filter(|(node, _)| *node == OLD);
     fatal.map(|(_, why)| if let Fatal::RolledBack(what) = why { what } else { panic!("{why}") }).collect()
@@ -77,7 +77,8 @@ fn an_old_copy_is_named_by_the_first_that_answers_and_takes_no_part() {
     });
 }
 
-/// The copy was taken under a running node, which has not started since: only its log tells.
+/// The copy was taken while the node ran, and it has not restarted since. So only the length of its log reveals the
+/// rollback.
 #[test]
 fn a_log_that_is_shorter_than_was_acknowledged_is_named_though_no_start_was_lost() {
     simulate(async {
@@ -98,7 +99,7 @@ fn a_log_that_is_shorter_than_was_acknowledged_is_named_though_no_start_was_lost
     });
 }
 
-/// The leader that counted the entries has gone: the other has been told, and has stored it.
+/// The leader that counted the entries is down. It had passed the count to the other follower, which stored it.
 #[test]
 fn what_the_leader_knew_is_known_when_it_is_gone() {
     simulate(async {
@@ -186,11 +187,11 @@ fn nodes_that_start_at_once_answer_each_other_and_one_alone_asks_on() {
         assert_eq!(cluster.fatal(), []);
         tokio::time::sleep(LIMIT * 2).await;
         let known = |by: u64, of: u64| cluster.ledger(NodeId(by)).unwrap().known_starts(NodeId(of));
-        assert_eq!([known(1, 3), known(2, 3), known(3, 1), known(3, 2)], [2; 4], "all come to know of every start");
+        assert_eq!([known(1, 3), known(2, 3), known(3, 1), known(3, 2)], [2; 4], "every node learns of every start");
     });
 }
 
-/// Else whoever was retired while all were off would never hear of it, and ask for ever.
+/// Otherwise a node that was retired while all were down would never learn of it, and its check would never end.
 #[test]
 fn who_still_asks_tells_how_the_cluster_stands_and_confirms_nothing() {
     simulate(async {

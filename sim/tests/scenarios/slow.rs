@@ -1,4 +1,4 @@
-//! Disks whose every sync takes long, links that carry little, and a node in another region, also behind a bad link.
+//! Slow syncs, links with little bandwidth, and a node in another region, also behind a lossy link.
 
 use claviger_core::name::{NodeId, TxnId};
 use claviger_core::record::View;
@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// How often a condition is checked that is waited for.
+/// How often a condition is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// A founded cluster with default timings on such hosts.
+/// An initialized cluster with default timings, this sync latency and this bandwidth.
 async fn founded(seed: u64, sync_us: u64, bytes_per_ms: u64) -> Cluster {
     founded_with(Timings::default(), seed, sync_us, bytes_per_ms).await
 }
@@ -33,7 +33,7 @@ async fn founded_with(timings: Timings, seed: u64, sync_us: u64, bytes_per_ms: u
     cluster
 }
 
-/// How long it takes until that holds.
+/// Waits until the condition holds, and returns how long that took.
 async fn until(mut holds: impl FnMut() -> bool) -> Duration {
     let since = tokio::time::Instant::now();
     while !holds() {
@@ -75,7 +75,7 @@ async fn write(cluster: &Cluster, number: u8, bytes: usize) -> Duration {
     since.elapsed()
 }
 
-/// Kills the leader. How long it takes until another node leads.
+/// Crashes the leader, and returns the time until another node leads.
 async fn lose_leader(cluster: &mut Cluster) -> Duration {
     until(|| cluster.leader().is_some()).await;
     let leader = cluster.leader().expect("just seen");

@@ -1,4 +1,4 @@
-//! The lead is handed over, and whom it is handed to has just ended.
+//! A leadership transfer whose preferred target has just crashed.
 
 use claviger_core::name::NodeId;
 use claviger_core::txn::Outcome;

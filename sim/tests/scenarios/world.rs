@@ -1,4 +1,5 @@
-//! The simulated world keeps the seams' contracts, and breaks exactly what each fault says.
+//! The simulated disk, clock, entropy and network keep the contracts of their traits, and each fault does exactly what
+//! it describes.
 
 use bytes::Bytes;
 use claviger_core::name::{NodeId, VerifyingKey};
@@ -58,11 +59,11 @@ fn a_clock_jumps_both_ways_and_remembers_where_it_is() {
             clock.now().0
         };
         assert_eq!([0, -5_000, -7_000, 7_000, i64::MIN].map(show), [11_000, 6_000, 0, 6_000, 0]);
-        assert_eq!(clock.awake_and_asleep().as_secs(), 10, "the stopwatch jumps with nobody");
+        assert_eq!(clock.awake_and_asleep().as_secs(), 10, "boot time does not jump");
     });
 }
 
-/// Writes ten batches, waits for the first four, crashes. How many are left.
+/// Writes ten batches, waits for the first four, and crashes. Returns how many survive.
 async fn left_after_a_crash(seed: u64) -> u8 {
     let disk = disk(seed);
     let mut writes = Vec::new();
@@ -122,14 +123,14 @@ fn cause<T>(result: Result<T, DiskFailed>) -> String {
     result.err().map_or_else(String::new, |failed| failed.cause)
 }
 
-/// A write fails. What later ones say, and what is there after a crash.
+/// Fails one write, and checks that later ones fail too. Returns true if the failed write is there after a crash.
 async fn after_a_failed_write(seed: u64) -> bool {
     let disk = disk(seed);
     put(&disk, Space::Log, 1, b"before").await.unwrap();
     disk.fail_next_write();
     assert_eq!(cause(put(&disk, Space::Log, 2, b"failed").await), "input/output error");
     assert_eq!(cause(put(&disk, Space::Log, 3, b"after").await), "input/output error", "not without a restart");
-    assert_eq!(disk.pair(Space::Log, &[2]), None, "nobody sees it in this life");
+    assert_eq!(disk.pair(Space::Log, &[2]), None, "it is not visible before a restart");
     disk.crash();
     put(&disk, Space::Log, 4, b"later").await.unwrap();
     assert_eq!((disk.pair(Space::Log, &[1]).is_some(), disk.pair(Space::Log, &[3])), (true, None));
@@ -215,7 +216,7 @@ fn a_flipped_bit_is_seen_raw_or_fails_its_checksum() {
             assert_eq!(disk.damage(kind), None, "nothing is there");
             put(&disk, space, 1, b"value").await.unwrap();
             put(&disk, space, 2, b"").await.unwrap();
-            assert_eq!(disk.damage(other), None, "what is the state, and what is not, are harmed apart");
+            assert_eq!(disk.damage(other), None, "the state and a staged snapshot are corrupted separately");
             let told = disk.damage(kind).unwrap();
             assert!(told.ends_with(&format!("of {space:?}/01 is flipped")), "{told}");
             let read = disk.read(space, &[1]);
@@ -306,7 +307,7 @@ fn a_wiped_disk_is_empty() {
     });
 }
 
-/// Answers with what it is asked, and remembers who asked.
+/// Echoes each request, and records its sender.
 #[derive(Default)]
 struct Echo(Mutex<Vec<NodeId>>);
 
@@ -317,7 +318,7 @@ impl Listener for Echo {
     }
 }
 
-/// A node that listens, and the caller's end of another.
+/// A network with one listening node and one caller.
 struct Town {
     hub: Arc<Hub>,
     echo: Arc<Echo>,
@@ -413,12 +414,12 @@ fn bad_weather_loses_delays_and_doubles() {
         }
         let (delivered, lost) = town.hub.counts();
         assert!((20..80).contains(&late) && delivered > 100 && lost > 20, "{late} {delivered} {lost}");
-        // First everything that is still under way arrives.
+        // Let all frames in flight arrive first.
         tokio::time::sleep(LIMIT * 10).await;
         town.hub.weather(Weather { duplicated_once_in: 1, ..Weather::FAIR });
         let before = town.heard();
         town.caller.call("there", frame(FrameKind::ReadIndex, b"twice".to_vec()), LIMIT).await.unwrap();
-        // Only the ledger sends again: what people and tools ask is on a connection, and comes once.
+        // Only the ledger's frames are duplicated. Requests of operators and tools use a connection, and arrive once.
         town.ask(b"once").await.unwrap();
         tokio::time::sleep(LIMIT).await;
         assert_eq!((town.heard() - before, town.hub.rare_counts()), (3, (0, 1)));
@@ -457,7 +458,7 @@ fn a_snapshot_is_cut_in_the_middle_and_nothing_else_is() {
         send(&append).await.unwrap();
         town.ask(&chunk).await.unwrap();
         assert_eq!(send(&chunk).await.unwrap_err(), CallFailed::Late);
-        assert_eq!(send(&append).await.unwrap_err(), CallFailed::Late, "the way is down");
+        assert_eq!(send(&append).await.unwrap_err(), CallFailed::Late, "the link is down");
         tokio::time::sleep(LIMIT * 10).await;
         send(&append).await.unwrap();
         town.hub.cut_snapshots(10_000, 0);

@@ -1,4 +1,4 @@
-//! What a client did, one line an attempt, and the gaps that follow from it.
+//! A journal of a client's calls, one line per attempt, and the gaps between its successes.
 
 use crate::error::{About, Result};
 use serde::{Deserialize, Serialize};
@@ -7,30 +7,30 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// One call of one client, from asking to the answer.
+/// One call of one client, from request to response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Attempt {
-    /// What it was about: a key's name.
+    /// The name of the key.
     pub what: String,
-    /// When it was asked, in microseconds since 1970.
+    /// When the request was sent, in microseconds since 1970.
     pub asked_us: u64,
-    /// When the answer came, likewise.
+    /// When the response arrived, in microseconds since 1970.
     pub answered_us: u64,
-    /// Whether the answer was yes.
+    /// Whether the call succeeded.
     pub ok: bool,
-    /// Why not, else empty.
+    /// The error message; empty on success.
     pub why: String,
     /// The revision that the answer names; 0 where there is none.
     pub revision: u64,
 }
 
-/// A file of attempts, written as they end.
+/// A file of attempts. Each is appended when it ends.
 pub struct Journal {
     file: File,
 }
 
 impl Journal {
-    /// A new file.
+    /// Creates the file, which must not exist.
     pub fn create(path: &Path) -> Result<Journal> {
         let file = OpenOptions::new().create_new(true).append(true).open(path).about(path.display())?;
         Ok(Journal { file })
@@ -56,8 +56,7 @@ pub fn now_us() -> u64 {
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Longest time between two successes of which the later one came after `from_us`, in milliseconds. Nothing when
-/// nothing succeeded after it.
+/// The longest gap between two successes that ends after `from_us`, in milliseconds. `None` if there is no such gap.
 pub fn gap_ms(attempts: &[Attempt], from_us: u64) -> Option<f64> {
     let good: Vec<u64> = attempts.iter().filter(|a| a.ok).map(|a| a.answered_us).collect();
     let pairs = good.windows(2).filter(|pair| pair[1] > from_us);

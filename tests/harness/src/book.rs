@@ -1,4 +1,4 @@
-//! The audit book of a node, read offline as an auditor would.
+//! Verifies a node's audit log offline, as an auditor would.
 
 use crate::cluster::Cluster;
 use crate::error::{About, Result};
@@ -6,22 +6,22 @@ use crate::pki::path;
 use crate::tool::Tool;
 use std::path::{Path, PathBuf};
 
-/// Verifies one node's book with the command line; answers its number of pages.
+/// Verifies one node's audit log with the command line. Returns its number of records.
 pub fn verify(cluster: &Cluster, id: u64) -> Result<u64> {
     let settings = &cluster.node(id)?.settings;
     verify_with(&cluster.tool(&cluster.auditor), &settings.peers.1.cert, &settings.data)
 }
 
-/// Verifies the book in a data folder, of the node with that certificate for peers; answers its number of pages.
+/// Verifies the audit log in a data folder against the node's peer certificate. Returns its number of records.
 pub fn verify_with(tool: &Tool, cert: &Path, data: &Path) -> Result<u64> {
     let files = book_files(data)?;
     let mut words = vec!["--output", "json", "audit", "verify", "--cert", path(cert)];
     words.extend(files.iter().map(|f| path(f)));
     let verdict = tool.must(&words)?.json()?;
-    verdict["pages"].as_u64().about(format!("no number of pages in {verdict}"))
+    verdict["pages"].as_u64().about(format!("no number of records in {verdict}"))
 }
 
-/// The files of a book, in order.
+/// The files of an audit log, in order.
 pub fn book_files(data: &Path) -> Result<Vec<PathBuf>> {
     let folder = data.join("files");
     let listed = std::fs::read_dir(&folder).about(folder.display())?;

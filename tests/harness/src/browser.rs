@@ -1,4 +1,4 @@
-//! Headless Chromium, steered through ChromeDriver (W3C WebDriver).
+//! Headless Chromium, driven through ChromeDriver (W3C WebDriver).
 
 use crate::error::{About, HarnessError, Result};
 use crate::folder::Folder;
@@ -87,7 +87,7 @@ impl Browser {
         self.evaluate("document.body.innerText")?.as_str().map(str::to_owned).about("no text")
     }
 
-    /// Waits until the page shows these words, and returns its text.
+    /// Waits until the page contains `expected`, and returns its text.
     pub fn shows(&self, words: &str) -> Result<String> {
         let waited = until(words, || self.text().is_ok_and(|text| text.contains(words)));
         waited.about(self.text()?).and_then(|()| self.text())
@@ -128,17 +128,17 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // If these fail, the guardian of the folder ends the processes.
+        // If these fail, the folder's cleanup process kills the browser.
         self.call("DELETE", "", Value::Null).ok();
         self.driver.kill().ok();
     }
 }
 
-/// Waits for something that sends no event.
+/// Polls until `condition` is true. Fails after `WITHIN`.
 pub fn until(what: &str, mut is_so: impl FnMut() -> bool) -> Result<()> {
     let began = Instant::now();
     while !is_so() {
-        (began.elapsed() < WITHIN).then_some(()).about(format!("not in time: {what}"))?;
+        (began.elapsed() < WITHIN).then_some(()).about(format!("timed out waiting until: {what}"))?;
         std::thread::sleep(5 * LOOK_EVERY);
     }
     Ok(())

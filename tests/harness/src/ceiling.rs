@@ -1,5 +1,6 @@
-//! The ceiling that encryption is measured against: an empty call and an empty stream beside the node's own services, behind
-//! the same TLS, accept loop and bounds, without gate, barrier and audit. Messages are as long as those of an encryption.
+//! The baseline that encryption is measured against: an empty call and an empty stream. They share TLS, accept loop and
+//! limits with the node's own services, but skip authorization, read index and audit. Messages are as long as those of
+//! an encryption.
 
 use crate::error::Result;
 use bytes::Bytes;
@@ -17,20 +18,20 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-/// What is answered: as many bytes as a ciphertext of 32 bytes has.
+/// Size of a response: that of the ciphertext of 32 bytes.
 const ANSWER_BYTES: usize = 160;
 const PING: &str = "/claviger.bench.Ceiling/Ping";
 const PASS: &str = "/claviger.bench.Ceiling/Pass";
 
-/// What is asked and answered.
+/// The message of both requests and responses.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Load {
-    /// Anything.
+    /// Arbitrary bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub body: Bytes,
 }
 
-/// The node's own services, and the ceiling beside them.
+/// Adds the baseline service to the node's own routes.
 pub fn beside(routes: Routes) -> Routes {
     routes.add_service(Ceiling)
 }
@@ -95,7 +96,7 @@ pub async fn ping(channel: &Channel, asked: Load) -> Result<()> {
     Ok(())
 }
 
-/// An empty stream: as many answers as there are asks.
+/// Opens an empty stream, which returns one response per request.
 pub async fn pass(channel: &Channel, asks: impl Stream<Item = Load> + Send + 'static) -> Result<Streaming<Load>> {
     let mut grpc = ClientGrpc::new(channel.clone());
     grpc.ready().await?;

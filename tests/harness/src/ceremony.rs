@@ -1,4 +1,4 @@
-//! Shares offered by hand: what the command line would refuse to send, a node must refuse to take.
+//! Offers shares without the command line, so that tests can send a node what the command line would refuse to send.
 
 use crate::cluster::Cluster;
 use crate::error::{About, Result};
@@ -20,7 +20,7 @@ use std::path::Path;
 use std::str::FromStr;
 use tonic::Status;
 
-/// Somebody at a ceremony, with their own certificate.
+/// A custodian who takes part in a ceremony with their own certificate.
 pub struct Guest {
     line: Line,
     bearer: Identity,
@@ -29,7 +29,7 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// Begins the ceremony at a node, or finds the one that runs.
+    /// Begins a ceremony at a node, or joins the one that is running.
     pub async fn arrive(cluster: &Cluster, node: u64, custodian: &Custodian) -> Result<Guest> {
         let line = cluster.line(node, &custodian.credentials).await?;
         let begun = line.seal().begin_unseal(BeginUnsealRequest {}).await.about("begin the ceremony")?.into_inner();
@@ -37,13 +37,13 @@ impl Guest {
         Ok(Guest { line, key, signing: signing(custodian)?, bearer: custodian.uri().parse().about("custodian")? })
     }
 
-    /// Offers a share, sealed and proven as it should be, whatever share it is.
+    /// Seals, proves and offers `share` correctly, whether or not the share is valid.
     pub async fn offer(&self, share: &Share) -> Result<Result<OfferShareResponse, Status>> {
         let ask = self.offering(share)?;
         Ok(self.send(ask).await)
     }
 
-    /// What [`Guest::offer`] sends: for tests that change it.
+    /// Builds the request that [`CeremonyParticipant::offer`] sends, for tests that modify it.
     pub fn offering(&self, share: &Share) -> Result<OfferShareRequest> {
         let sealed = seal_share(&self.key, &self.bearer, share, &mut drbg()?).about("the key is no X-Wing key")?;
         let proof = share.prove(&self.key.challenge(share.index(), &self.bearer));
@@ -99,7 +99,7 @@ pub fn flipped(share: &Share) -> Result<Share> {
     Share::from_payload(&payload).about("a flipped share")
 }
 
-/// A share file that somebody has made up: whole by its checksum, and sealed to the custodian.
+/// The text of a forged share file, which has a valid checksum and is encrypted to the custodian.
 pub fn made_up(custodian: &Custodian, file: &Path) -> Result<String> {
     let share = flipped(&open_share(custodian, file)?)?;
     let file = ShareFile::from_str(&std::fs::read_to_string(file).about(file.display())?).about("share file")?;
@@ -107,7 +107,7 @@ pub fn made_up(custodian: &Custodian, file: &Path) -> Result<String> {
     Ok(ShareFile { checksum: share.digest(), armor, ..file }.to_string())
 }
 
-/// Randomness for what is sealed here, from the operating system.
+/// A DRBG seeded by the operating system.
 pub fn drbg() -> Result<Drbg> {
     let mut seed = [0; 32];
     getrandom(&mut seed, GetRandomFlags::empty()).about("randomness of the system")?;

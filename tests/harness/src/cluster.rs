@@ -1,4 +1,4 @@
-//! A cluster of real processes on loopback, made, founded and opened with the tools that a newcomer has.
+//! A cluster of real processes on loopback, set up, initialized and opened with the public command line.
 
 use crate::error::{About, HarnessError, Result};
 use crate::folder::Folder;
@@ -19,28 +19,28 @@ use std::time::{Duration, Instant};
 
 /// Custodians of every cluster that is started here.
 pub const CUSTODIANS: [&str; 5] = ["ada", "ben", "cleo", "dan", "eve"];
-/// Shares that open it.
+/// The number of shares that open a cluster.
 pub const THRESHOLD: usize = 3;
-/// How long something that the cluster does by itself may take: elect, catch up, open.
+/// How long the cluster may take to elect a leader, catch up or open.
 pub const SETTLED_WITHIN: Duration = Duration::from_secs(20);
 
-/// The cluster, and everybody who deals with it.
+/// The nodes of a cluster, and the identities of all its users.
 pub struct Cluster {
-    /// Where everything lies.
+    /// The folder with all of the cluster's files.
     pub folder: Folder,
-    /// The nodes, in order of their numbers, from 1.
+    /// The nodes, ordered by id, from 1.
     pub nodes: Vec<Node>,
     /// The authority for callers.
     pub callers: Authority,
     /// The authority between nodes.
     pub peers: Authority,
-    /// Gives roles, makes keys.
+    /// Grants roles and creates keys.
     pub administrator: Credentials,
-    /// Seals and asks for the status.
+    /// Seals nodes and reads the status.
     pub operator: Credentials,
     /// A program that may use every key of the tenant `default`.
     pub service: Credentials,
-    /// Reads audit books.
+    /// Reads audit logs.
     pub auditor: Credentials,
     /// The holders of the shares.
     pub custodians: Vec<Custodian>,
@@ -48,7 +48,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Certificates, custodians' keys and configurations for `count` nodes; nothing runs yet.
+    /// Creates certificates, custodians' keys and configurations for `count` nodes. Starts nothing.
     pub fn prepare(count: u64, purpose: &str) -> Result<Cluster> {
         let folder = Folder::new(purpose)?;
         let tool = Tool::at_home(folder.path());
@@ -72,19 +72,19 @@ impl Cluster {
         })
     }
 
-    /// Prepared, with every node's process started and answering.
+    /// Prepares a cluster, starts its nodes, and waits until each answers.
     pub async fn start(count: u64, purpose: &str) -> Result<Cluster> {
         let mut cluster = Cluster::prepare(count, purpose)?;
         cluster.start_nodes().await?;
         Ok(cluster)
     }
 
-    /// Started, founded, opened, with roles: ready for callers.
+    /// Starts, initializes and opens a cluster, and grants the roles, so that it is ready for callers.
     pub async fn start_open(count: u64, purpose: &str) -> Result<Cluster> {
         Cluster::start_open_with(count, purpose, &[]).await
     }
 
-    /// The same, with these variables for every node.
+    /// Like `start_open`, with these environment variables for every node.
     pub async fn start_open_with(count: u64, purpose: &str, variables: &[(&str, &str)]) -> Result<Cluster> {
         let mut cluster = Cluster::prepare(count, purpose)?;
         for node in &mut cluster.nodes {
@@ -115,12 +115,12 @@ impl Cluster {
         Ok(node.ready(&self.callers, &self.operator).await?.state())
     }
 
-    /// A node that knows of no other: its configuration names itself alone. It is not started.
+    /// Adds a node whose configuration names only itself. Does not start it.
     pub fn newcomer(&mut self, id: u64) -> Result<&mut Node> {
         self.newcomer_with_peers(id, &[])
     }
 
-    /// A new node whose configuration names itself and these others. It is not started.
+    /// Adds a node whose configuration names itself and `peers`. Does not start it.
     pub fn newcomer_with_peers(&mut self, id: u64, peers: &[(u64, SocketAddrV4)]) -> Result<&mut Node> {
         let listen = Addresses::free()?;
         let members = [&[(id, listen.peers)], peers].concat();
@@ -129,7 +129,7 @@ impl Cluster {
         self.node_mut(id)
     }
 
-    /// Starts one node by a line for a shell, and waits until it answers.
+    /// Starts one node with a shell command, and waits until it answers.
     pub async fn start_by(&mut self, id: u64, line: &str, tool: &Tool) -> Result<()> {
         let node = self.nodes.iter_mut().find(|n| n.id() == id).about("no such node")?;
         node.start_by(&self.folder, line, tool)?;
@@ -152,15 +152,15 @@ impl Cluster {
         Ok(ticket)
     }
 
-    /// Founds the cluster through the first node, with the command line.
+    /// Initializes the cluster through the first node, with the command line.
     pub fn init(&self) -> Result<()> {
-        // Most of what is looked at here has nothing to do with custodians' shares and approvals.
+        // Most tests are not about share verification or approvals, so waive both.
         let waived = ["--unproven-shares", "--no-approvals"].map(str::to_owned);
         let words = [&self.init_words()[..], &waived].concat();
         self.tool(&self.administrator).must(&words).map(drop)
     }
 
-    /// The words of `claviger` that found the cluster.
+    /// The arguments of `claviger` that initialize the cluster.
     pub fn init_words(&self) -> Vec<String> {
         let mut words: Vec<String> = ["operator", "init", "--threshold"].map(String::from).into();
         words.push(THRESHOLD.to_string());
@@ -172,12 +172,12 @@ impl Cluster {
         words
     }
 
-    /// Somebody's share file.
+    /// The path of a custodian's share file.
     pub fn share(&self, custodian: &Custodian) -> PathBuf {
         self.folder.join(format!("shares/{}.share", custodian.name))
     }
 
-    /// Opens every node that runs, by three custodians at the first of them that is sealed.
+    /// Opens all running nodes: three custodians offer their shares to the first sealed node.
     pub async fn open(&self) -> Result<()> {
         let sealed = self.sealed_node().await?;
         let came = self.came(sealed.id()).await?;
@@ -185,14 +185,14 @@ impl Cluster {
         for custodian in missing {
             let ran = custodian.offer(sealed.address(), &self.share(custodian))?;
             if ran.code != 0 {
-                return Err(HarnessError::new(format!("{} offers a share: {}", custodian.name, ran.stderr)));
+                return Err(HarnessError::new(format!("{} could not offer a share: {}", custodian.name, ran.stderr)));
             }
         }
         let is_open = |n: &NodeStatus| !n.reachable || matches!(n.state(), SealState::Open | SealState::Uninitialized);
         self.settled("open", |nodes| nodes.iter().all(is_open)).await.map(drop)
     }
 
-    /// Holders whose shares the ceremony that a node knows of has accepted.
+    /// The holders whose shares the running ceremony has accepted, as node `id` sees it.
     async fn came(&self, id: u64) -> Result<Vec<String>> {
         let line = self.line(id, &self.operator).await?;
         let status = line.seal().get_seal_status(GetSealStatusRequest {}).await?.into_inner();
@@ -204,10 +204,10 @@ impl Cluster {
         let status = self.status().await?;
         let sealed = status.nodes.iter().find(|n| n.reachable && n.state() == SealState::Sealed);
         let id = sealed.about("no node is sealed")?.node;
-        self.nodes.iter().find(|n| n.id() == id).about("a node that is not ours")
+        self.nodes.iter().find(|n| n.id() == id).about("the sealed node was not started by the harness")
     }
 
-    /// Gives everybody their roles, through whichever node is asked first.
+    /// Grants the roles of the operator, the auditor and the service, through node 1.
     pub async fn give_roles(&self) -> Result<()> {
         let all = KeyGrant { key: "tenants/default/keys/*".into(), encrypt: true, decrypt: true, ..Default::default() };
         let roles = [
@@ -223,28 +223,28 @@ impl Cluster {
         Ok(())
     }
 
-    /// The command line as somebody, who knows every node.
+    /// The command line with the identity `who` and the addresses of all nodes.
     pub fn tool(&self, who: &Credentials) -> Tool {
         let addresses: Vec<_> = self.nodes.iter().map(|n| n.address().to_string()).collect();
         as_caller(&self.tool, who).with("CLAVIGER_ADDR", addresses.join(","))
     }
 
-    /// The command line as somebody, who knows one node.
+    /// The command line with the identity `who` and the address of one node.
     pub fn tool_at(&self, id: u64, who: &Credentials) -> Result<Tool> {
         Ok(as_caller(&self.tool, who).with("CLAVIGER_ADDR", self.node(id)?.address().to_string()))
     }
 
-    /// The node of that number.
+    /// The node with this id.
     pub fn node(&self, id: u64) -> Result<&Node> {
         self.nodes.iter().find(|n| n.id() == id).about("no such node")
     }
 
-    /// The node of that number.
+    /// The node with this id.
     pub fn node_mut(&mut self, id: u64) -> Result<&mut Node> {
         self.nodes.iter_mut().find(|n| n.id() == id).about("no such node")
     }
 
-    /// A connection to one node as somebody.
+    /// Connects to one node as `who`.
     pub async fn line(&self, id: u64, who: &Credentials) -> Result<Line> {
         self.node(id)?.line(&self.callers, who).await
     }
@@ -267,7 +267,8 @@ impl Cluster {
         Ok(line.cluster().get_cluster_status(GetClusterStatusRequest {}).await?.into_inner())
     }
 
-    /// Waits until the nodes are as they should be, as the first node that answers sees them.
+    /// Waits until `condition` holds for the node statuses that the first reachable node reports. `what` describes it
+    /// in the error.
     pub async fn settled(&self, what: &str, good: impl Fn(&[NodeStatus]) -> bool) -> Result<GetClusterStatusResponse> {
         let started = Instant::now();
         loop {
@@ -275,7 +276,9 @@ impl Cluster {
             match status {
                 Ok(status) if good(&status.nodes) => return Ok(status),
                 _ if started.elapsed() < SETTLED_WITHIN => tokio::time::sleep(LOOK_EVERY).await,
-                Ok(status) => return Err(HarnessError::new(format!("not {what} in time: {:?}", status.nodes))),
+                Ok(status) => {
+                    return Err(HarnessError::new(format!("timed out waiting for \"{what}\": {:?}", status.nodes)));
+                }
                 Err(trouble) => return Err(trouble),
             }
         }
@@ -291,7 +294,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until the node that answers knows a leader other than `not`; answers the leader and its term.
+    /// Waits until a node reports a leader other than `excluded`. Returns the leader and its term.
     pub async fn leader(&self, not: Option<u64>) -> Result<(u64, u64)> {
         let started = Instant::now();
         loop {
@@ -309,7 +312,7 @@ impl Cluster {
     }
 }
 
-/// `count` nodes that know each other.
+/// Prepares `count` nodes that know each other.
 fn nodes(count: u64, folder: &Folder, callers: &Authority, peers: &Authority) -> Result<Vec<Node>> {
     let listen = (1..=count).map(|_| Addresses::free()).collect::<Result<Vec<_>>>()?;
     let members: Vec<_> = (1..).zip(listen.iter().map(|l| l.peers)).collect();

@@ -1,4 +1,4 @@
-//! A development node, and what its banner says: whatever a stranger would copy from it works.
+//! Starts `clavigerd dev`, and configures the command line from its banner, as a new user would.
 
 use crate::error::{HarnessError, Result};
 use crate::folder::Folder;
@@ -24,17 +24,17 @@ pub fn start_with(folder: &Folder, data: &Path, options: &[&str]) -> Result<Proc
     Process::start(folder, "dev", &mut command)
 }
 
-/// What the banner says: the tool as the administrator, and as a program.
+/// A development node's banner, and the two command line configurations that it prints.
 pub struct Banner {
-    /// All of it.
+    /// The whole output.
     pub said: String,
-    /// With what it says an administrator has.
+    /// The command line with the administrator's variables.
     pub administrator: Tool,
-    /// With what it says a program has.
+    /// The command line with the application's variables.
     pub program: Tool,
 }
 
-/// Reads the banner, as soon as a status call with what it says finds the node open.
+/// Waits until the banner is printed and a status call with its settings finds the node open.
 pub fn banner(folder: &Folder, process: &mut Process) -> Result<Banner> {
     let started = Instant::now();
     loop {
@@ -46,7 +46,7 @@ pub fn banner(folder: &Folder, process: &mut Process) -> Result<Banner> {
             }
         }
         if process.ended()?.is_some() || started.elapsed() >= READY_WITHIN {
-            return Err(HarnessError::new(format!("it ended, or is not open in time: {said}")));
+            return Err(HarnessError::new(format!("the development node exited, or did not open in time: {said}")));
         }
         std::thread::sleep(LOOK_EVERY);
     }

@@ -1,4 +1,4 @@
-//! Disks that fail: a shim that makes syncs and writes fail when told, a small file system that fills up.
+//! Faulty disks: a shim that makes syncs or writes fail on demand, and a small file system that can be filled.
 
 use crate::error::{About, Result};
 use crate::folder::Folder;
@@ -10,9 +10,9 @@ use std::process::{Command, Stdio};
 /// How a disk fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Every sync answers EIO.
+    /// Every sync fails with EIO.
     SyncFails,
-    /// Every write answers ENOSPC.
+    /// Every write fails with ENOSPC.
     Full,
 }
 
@@ -22,7 +22,7 @@ pub struct BadDisk {
 }
 
 impl BadDisk {
-    /// Puts one under a node that does not run yet. Compiles the shim with the system's C compiler.
+    /// Installs the shim for a node that is not running yet. Compiles it with the system's C compiler.
     pub fn under(node: &mut Node, folder: &Folder, shim: &Path, fault: Fault) -> Result<BadDisk> {
         let source = std::fs::read_to_string(shim).about(shim.display())?;
         let library = compile(folder, "shim", &source)?;
@@ -35,18 +35,18 @@ impl BadDisk {
         Ok(BadDisk { flag })
     }
 
-    /// From now on it fails.
+    /// Makes the disk fail from now on.
     pub fn fail(&self) -> Result<()> {
         std::fs::write(&self.flag, b"").about("flag")
     }
 
-    /// From now on it works.
+    /// Makes the disk work again.
     pub fn mend(&self) -> Result<()> {
         std::fs::remove_file(&self.flag).about("flag")
     }
 }
 
-/// Compiles a library for LD_PRELOAD with the system's C compiler; answers its path.
+/// Compiles a library for LD_PRELOAD with the system's C compiler. Returns its path.
 pub fn compile(folder: &Folder, name: &str, source: &str) -> Result<String> {
     compile_with(folder, name, source, "-ldl")
 }
@@ -67,7 +67,7 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts one, or nothing where this process may not mount.
+    /// Mounts a tmpfs. Returns `None` if this process may not mount.
     pub fn mount(folder: &Folder, megabytes: u32) -> Result<Option<SmallDisk>> {
         let point = folder.join("mounts/small");
         std::fs::create_dir_all(&point)?;
@@ -82,17 +82,17 @@ impl SmallDisk {
         &self.point
     }
 
-    /// Fills what is left of it.
+    /// Fills the remaining space.
     pub fn fill(&self) -> Result<()> {
         use std::io::Write;
         let mut ballast = std::fs::File::create(self.ballast()).about("ballast")?;
         let block = [0; 4096];
-        // Ends with "no space left", which is what is wanted.
+        // Write until the disk is full.
         while ballast.write_all(&block).is_ok() {}
         Ok(())
     }
 
-    /// Frees it again.
+    /// Frees the space that `fill` took.
     pub fn free(&self) -> Result<()> {
         std::fs::remove_file(self.ballast()).about("ballast")
     }

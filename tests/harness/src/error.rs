@@ -1,16 +1,16 @@
-//! Why a step of the harness could not be done: text for a person who watches, each layer saying what it was about.
+//! The harness's error: a message for a person, to which each layer adds context.
 
 use std::fmt;
 
-/// Something did not go as it must.
+/// A step of the harness failed.
 #[derive(Debug)]
 pub struct HarnessError(String);
 
-/// What every step of the harness answers.
+/// The result of a step of the harness.
 pub type Result<T, E = HarnessError> = std::result::Result<T, E>;
 
 impl HarnessError {
-    /// A trouble in words.
+    /// An error with this message.
     pub fn new(what: impl Into<String>) -> Self {
         HarnessError(what.into())
     }
@@ -35,9 +35,9 @@ macro_rules! from {
 }
 from!(std::io::Error, serde_json::Error, tonic::Status, tonic::transport::Error, rcgen::Error, claviger_client::Error);
 
-/// Says what was being done when something failed.
+/// Adds context to an error, or turns `None` into an error.
 pub trait About<T> {
-    /// Puts `what` before the reason.
+    /// Prefixes the error message with `what`.
     fn about(self, what: impl fmt::Display) -> Result<T>;
 }
 

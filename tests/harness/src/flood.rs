@@ -1,4 +1,4 @@
-//! More than a node should bear: connections that never speak, streams that never end.
+//! Overloads a node, with connections that stay silent and streams that never end.
 
 use crate::error::{About, Result};
 use crate::node::Settings;
@@ -20,7 +20,7 @@ use tokio_rustls::client::TlsStream;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Opens connections and says nothing on them. Raises this process's limit of open files first.
+/// Opens `count` TCP connections and sends nothing on them. Raises this process's limit of open files first.
 pub async fn half_open(node: SocketAddrV4, count: usize) -> Result<Vec<TcpStream>> {
     let limit = getrlimit(Resource::Nofile);
     let wanted = Some(u64::try_from(count).unwrap_or(u64::MAX) + 1_000);
@@ -34,7 +34,7 @@ pub async fn half_open(node: SocketAddrV4, count: usize) -> Result<Vec<TcpStream
     Ok(held)
 }
 
-/// What became of a flood of streams.
+/// How a node reacted to a flood of streams.
 #[derive(Debug, Default)]
 pub struct Flood {
     /// Streams that the node reset as refused (RFC 9113 §7, REFUSED_STREAM).
@@ -49,7 +49,7 @@ pub async fn streams(node: SocketAddrV4, ca: &Path, who: &Credentials, count: us
     Ok(listen(&mut tls).await)
 }
 
-/// Begins so many requests on one connection, and never sends what they ask. They last as long as it does.
+/// Opens `count` requests on one connection, and never sends their messages. They stay open as long as the connection.
 pub async fn begun(node: SocketAddrV4, ca: &Path, who: &Credentials, count: usize) -> Result<TlsStream<TcpStream>> {
     let mut tls = connect(node, ca, who, b"h2").await?;
     tls.write_all(&requests(node, count)?).await?;
@@ -57,7 +57,7 @@ pub async fn begun(node: SocketAddrV4, ca: &Path, who: &Credentials, count: usiz
     Ok(tls)
 }
 
-/// The beginning of a connection with so many requests that are not ended.
+/// The HTTP/2 preface, and the headers of `count` unfinished requests.
 fn requests(node: SocketAddrV4, count: usize) -> Result<Vec<u8>> {
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     frame(&mut bytes, SETTINGS, 0, 0, &[]);
@@ -69,22 +69,23 @@ fn requests(node: SocketAddrV4, count: usize) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Many calls that were sent at once over one connection. Frames are read, and nothing in them: so this end costs next to nothing.
+/// Many calls sent at once over one connection. Response frames are read but not decoded, so the client costs almost
+/// nothing.
 pub struct Calls {
     tls: TlsStream<TcpStream>,
 }
 
-/// How much of their answers the other end may send.
+/// How much of the responses the client's flow control window admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Take {
-    /// All of it.
+    /// Everything.
     All,
-    /// The first 64 KiB, and no more: as from a program that stands still, while its system answers for it.
+    /// Only the first 64 KiB, like a stalled program whose connection stays alive.
     Little,
 }
 
 impl Calls {
-    /// Sends a call so many times.
+    /// Sends the same call `count` times.
     pub async fn send(
         (node, ca, who): (SocketAddrV4, &Path, &Credentials),
         (path, ask): (&str, &impl Message),
@@ -112,7 +113,7 @@ impl Calls {
         Ok(Calls { tls })
     }
 
-    /// Waits for the end of the next answer. None once the node has ended the connection.
+    /// Waits for the end of the next response. `None` once the node has closed the connection.
     pub async fn answered(&mut self) -> Result<Option<()>> {
         while let Ok((kind, flags, payload)) = next_frame(&mut self.tls).await {
             let mut answer = Vec::new();
@@ -130,13 +131,13 @@ impl Calls {
     }
 }
 
-/// A connection as one node has it to another, on which nothing is ever said.
+/// Connects to node `to` with the peer certificate of node `as_if`, and sends nothing.
 pub async fn silent_peer(to: &Settings, as_if: &Settings) -> Result<TlsStream<TcpStream>> {
     let (ca, who) = &as_if.peers;
     connect(to.listen.peers, ca, who, b"claviger-peer/1").await
 }
 
-/// A connection that nothing was said on yet.
+/// Opens a TLS connection with this ALPN protocol, and sends nothing.
 pub async fn connect(
     node: SocketAddrV4,
     ca: &Path,
@@ -155,7 +156,7 @@ pub async fn connect(
     Ok(TlsConnector::from(Arc::new(config)).connect(ServerName::IpAddress((*node.ip()).into()), stream).await?)
 }
 
-/// Reads frames until the node has been silent for a second about refusals, or time is up.
+/// Counts refused streams, until none has been refused for a second or time is up.
 async fn listen(tls: &mut TlsStream<TcpStream>) -> Flood {
     let (mut flood, end) = (Flood::default(), Instant::now() + ANSWER_WITHIN);
     let mut quiet = end;
@@ -176,7 +177,7 @@ async fn listen(tls: &mut TlsStream<TcpStream>) -> Flood {
     flood
 }
 
-/// Its type, flags and payload.
+/// Reads one HTTP/2 frame. Returns its type, flags and payload.
 async fn next_frame(tls: &mut TlsStream<TcpStream>) -> std::io::Result<(u8, u8, Vec<u8>)> {
     let mut head = [0; 9];
     tls.read_exact(&mut head).await?;
@@ -222,7 +223,7 @@ const WINDOW_UPDATE: u8 = 8;
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
-/// A setting (RFC 9113 §6.5.2), and what it is at first.
+/// The id of a setting (RFC 9113 §6.5.2), and its default.
 const INITIAL_WINDOW_SIZE: u16 = 4;
 const FIRST_WINDOW: u32 = 65_535;
 const REFUSED_STREAM: u32 = 7;

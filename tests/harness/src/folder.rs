@@ -1,7 +1,8 @@
-//! A folder for one cluster, and a guardian that ends what was started in it and removes it, however its maker ends.
+//! A temporary folder for one cluster, with a cleanup process that kills the processes started in it and removes it,
+//! however its owner exits.
 //!
-//! The guardian is a shell that waits on a pipe. When the maker goes away, even by SIGKILL, the pipe closes, and the
-//! guardian ends the processes whose ids stand under `pids/` and nothing else. Told `keep`, it leaves all as it is.
+//! The cleanup process is a shell that waits on a pipe. When the owner exits, even by SIGKILL, the pipe closes, and the
+//! shell kills exactly the processes listed under `pids/`. If it reads `keep`, it leaves everything in place.
 
 use crate::error::{About, Result};
 use std::fs;
@@ -19,14 +20,14 @@ for point in "$1"/mounts/*; do [ -e "$point" ] && umount -l "$point" 2>/dev/null
 rm -rf "$1"
 "#;
 
-/// The folder. Dropped, it goes with all that runs in it.
+/// A temporary folder. Dropping it kills the processes started in it, and removes it.
 pub struct Folder {
     path: PathBuf,
     guardian: Mutex<Child>,
 }
 
 impl Folder {
-    /// A new one under the system's folder for temporary files.
+    /// Creates a folder in the system's temporary directory.
     pub fn new(purpose: &str) -> Result<Folder> {
         let path = tempfile::Builder::new()
             .prefix(&format!("claviger-{purpose}-"))
@@ -38,7 +39,7 @@ impl Folder {
         }
         let mut shell = Command::new("sh");
         shell.args(["-c", GUARDIAN, "guardian"]).arg(&path);
-        // A group of its own: an interrupt from the keyboard must not end the guardian before its work is done.
+        // Its own process group keeps Ctrl-C from killing the cleanup process before it is done.
         shell.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let guardian = Mutex::new(shell.spawn().about("sh")?);
         Ok(Folder { path, guardian })
@@ -54,9 +55,9 @@ impl Folder {
         self.path.join(inner)
     }
 
-    /// From now on everything stays, after the maker too.
+    /// Keeps the folder and its processes, even after the owner exits.
     pub fn keep(&self) -> Result<()> {
-        let mut guardian = self.guardian.lock().expect("nobody panics while holding it");
+        let mut guardian = self.guardian.lock().expect("the lock is not poisoned");
         if let Some(mut words) = guardian.stdin.take() {
             words.write_all(b"keep\n")?;
         }
@@ -68,7 +69,7 @@ impl Drop for Folder {
     fn drop(&mut self) {
         let Ok(mut guardian) = self.guardian.lock() else { return };
         drop(guardian.stdin.take());
-        // The guardian's own end is all there is to wait for; its answer says nothing.
+        // Wait for the cleanup to finish. Its exit status does not matter.
         guardian.wait().ok();
     }
 }

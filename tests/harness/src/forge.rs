@@ -8,13 +8,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// A certificate by a true authority, with whatever URIs, good or long expired.
+/// Issues a certificate from a real authority with any URIs, either valid or long expired.
 pub fn certificate(by: &Authority, uris: &[&str], expired: bool, out: &Path, name: &str) -> Result<Credentials> {
     let until = if expired { date_time_ymd(2020, 1, 2) } else { date_time_ymd(2120, 1, 1) };
     issue(by, uris, out, name, |wanted| (wanted.not_before, wanted.not_after) = (date_time_ymd(2020, 1, 1), until))
 }
 
-/// A certificate by a true authority, with 10 of its 90 days left.
+/// Issues a certificate from a real authority with 10 of its 90 days left.
 pub fn near_its_end(by: &Authority, uri: &str, out: &Path, name: &str) -> Result<Credentials> {
     let (now, day) = (date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().about("clock")?, Duration::from_secs(86_400));
     issue(by, &[uri], out, name, |wanted| (wanted.not_before, wanted.not_after) = (now - 80 * day, now + 10 * day))

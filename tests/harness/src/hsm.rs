@@ -1,4 +1,4 @@
-//! A SoftHSM token for a node: the library and the calls of a real HSM, with files in the place of hardware.
+//! A SoftHSM token for a node. It has the PKCS #11 interface of a real HSM, and stores its keys in files.
 
 use crate::error::{About, HarnessError, Result};
 use crate::node::Node;
@@ -12,13 +12,13 @@ use std::process::Command;
 pub const MODULE: &str = "/usr/lib/softhsm/libsofthsm2.so";
 const PIN: &str = "271828";
 
-/// A token, and where its files lie.
+/// A token, and the folder with its files.
 pub struct Token {
     folder: PathBuf,
 }
 
 impl Token {
-    /// Makes one for a node that does not run, and names it in the node's configuration. It has no key yet.
+    /// Creates a token for a node that is not running, and adds it to the node's configuration. It has no key yet.
     pub fn give(node: &mut Node, needed: bool) -> Result<Token> {
         let home = node.config().parent().about("a file in a folder")?.to_owned();
         let (folder, conf) = (home.join("tokens"), home.join("softhsm2.conf"));
@@ -36,20 +36,20 @@ impl Token {
         Ok(Token { folder })
     }
 
-    /// Makes its key, as an operator does on the node's host.
+    /// Generates the token's key, as an operator does on the node's host.
     pub fn make_key(node: &Node) -> Result<()> {
         let mut command = Command::new(binary("clavigerd")?);
         command.arg("hsm-key").arg("--config").arg(node.config());
         must(command.envs(node.environment.iter().cloned()))
     }
 
-    /// Takes it out of its host.
+    /// Simulates removing the token from its host.
     pub fn take_out(&self) -> Result<()> {
         fs::rename(&self.folder, self.drawer())?;
         Ok(fs::create_dir(&self.folder)?)
     }
 
-    /// Puts it back.
+    /// Undoes `unplug`.
     pub fn put_back(&self) -> Result<()> {
         fs::remove_dir(&self.folder)?;
         Ok(fs::rename(self.drawer(), &self.folder)?)

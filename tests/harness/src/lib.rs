@@ -1,5 +1,5 @@
-//! claviger-harness: starts real `clavigerd` processes, and does to them what people, programs and faults do. The tests with real
-//! processes, the demo, the benchmarks and `jepsen/` are built on it.
+//! claviger-harness: starts real `clavigerd` processes, acts on them as operators, custodians and applications do, and
+//! injects faults. The end-to-end tests, the demo, the benchmarks and `jepsen/` are built on it.
 //!
 //! Must not contain: anything that reaches into a node other than through its ports, its files and its process id. So it never
 //! depends on the server, and a change of the server does not compile it again.

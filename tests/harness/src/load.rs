@@ -1,4 +1,4 @@
-//! Clients that keep asking while something breaks, each with a journal of its attempts.
+//! Clients that keep calling during faults. Each records its attempts in a journal.
 
 use crate::attempts::{Attempt, Journal, now_us};
 use crate::cluster::{Cluster, SETTLED_WITHIN};
@@ -14,13 +14,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 use tokio::task::JoinHandle;
 
-/// A client of the whole cluster, as a program would make one.
+/// A client that knows all nodes, as an application would create it.
 pub fn client(cluster: &Cluster, who: &Credentials) -> Result<Client> {
     let all: Vec<_> = cluster.nodes.iter().map(|node| node.id()).collect();
     client_of(cluster, &all, who)
 }
 
-/// A client that knows these nodes alone.
+/// A client that knows only these nodes.
 pub fn client_of(cluster: &Cluster, nodes: &[u64], who: &Credentials) -> Result<Client> {
     let known = nodes.iter().map(|id| Ok(cluster.node(*id)?.address().to_string()));
     let addresses = known.collect::<Result<Vec<_>>>()?;
@@ -29,9 +29,9 @@ pub fn client_of(cluster: &Cluster, nodes: &[u64], who: &Credentials) -> Result<
     Client::new(&Config::new(endpoints, files)).about("client")
 }
 
-/// One client at work.
+/// A client that makes calls in a loop.
 pub struct Worker {
-    /// Where its attempts stand.
+    /// The file that records its attempts.
     pub journal: PathBuf,
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -44,7 +44,7 @@ impl Worker {
         self.done.load(Ordering::Acquire)
     }
 
-    /// Waits for that many more successes. Fails if they stop coming, however fast this machine is.
+    /// Waits for `count` more successes. The timeout restarts with each success, so a slow machine does not fail it.
     pub async fn more(&self, count: u64) -> Result<()> {
         let (mut seen, mut seen_at) = (self.successes(), Instant::now());
         let wanted = seen + count;
@@ -63,7 +63,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Lets the attempt under way end, and ends.
+    /// Waits for the current attempt, stops, and returns the journal's path.
     pub async fn stop(self) -> Result<PathBuf> {
         self.stop.store(true, Ordering::Release);
         self.task.await.about("client task")??;
@@ -71,7 +71,7 @@ impl Worker {
     }
 }
 
-/// A client that encrypts with one key, again and again.
+/// Spawns a worker that encrypts with one key in a loop.
 pub fn keep_encrypting(client: Client, key: &str, journal: &Path) -> Result<Worker> {
     let key = key.to_owned();
     keep(journal, move |number| {
@@ -81,7 +81,7 @@ pub fn keep_encrypting(client: Client, key: &str, journal: &Path) -> Result<Work
     })
 }
 
-/// A client that creates one key after the other: `{prefix}1`, `{prefix}2`.
+/// Spawns a worker that creates keys one after the other: `{prefix}1`, `{prefix}2`.
 pub fn keep_creating(client: Client, prefix: &str, journal: &Path) -> Result<Worker> {
     let prefix = prefix.to_owned();
     keep(journal, move |number| {
@@ -91,7 +91,7 @@ pub fn keep_creating(client: Client, prefix: &str, journal: &Path) -> Result<Wor
     })
 }
 
-/// Each call answers the revision that it came with.
+/// Spawns a worker that repeats `call`. `call` returns the key's name, and a future for the response's revision.
 fn keep<Called>(journal: &Path, call: impl Fn(u64) -> (String, Called) + Send + 'static) -> Result<Worker>
 where
     Called: Future<Output = Result<u64, Error>> + Send + 'static,
@@ -125,7 +125,7 @@ async fn tried<Called: Future<Output = Result<u64, Error>>>((what, called): (Str
     }
 }
 
-/// The names of all keys, in pages, as an administrator reads them.
+/// Lists the names of all keys of the tenant `default`, as the administrator.
 pub async fn all_keys(cluster: &Cluster) -> Result<BTreeSet<String>> {
     let client = client(cluster, &cluster.administrator)?;
     let mut ask = v1::ListKeysRequest { parent: "tenants/default".into(), page_size: 256, ..Default::default() };

@@ -1,15 +1,15 @@
-//! The memory of a process: its size, and a search of it by root.
+//! Measures a process's memory, and searches it as root.
 
 use crate::error::{About, Result};
 use memchr::memmem;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-/// Read at once, in bytes.
+/// Bytes read at once.
 const PIECE_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4_096;
 
-/// Where each of these stands in the writable memory of a process: one list of addresses for each.
+/// Searches the writable memory of a process. Returns one list of addresses for each value in `wanted`.
 pub fn search(pid: u32, wanted: &[[u8; 32]]) -> Result<Vec<Vec<u64>>> {
     let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).about("the process' maps")?;
     let memory = File::open(format!("/proc/{pid}/mem")).about("the process' memory: only root reads it")?;
@@ -20,7 +20,7 @@ pub fn search(pid: u32, wanted: &[[u8; 32]]) -> Result<Vec<Vec<u64>>> {
     (read > 0).then_some(found).about("nothing of the process' memory could be read")
 }
 
-/// A line of `maps`: "7f00-7f10 rw-p ...".
+/// The address range in a line of `maps` ("7f00-7f10 rw-p ..."), if it is writable.
 fn writable(line: &str) -> Option<(u64, u64)> {
     let mut words = line.split_whitespace();
     let (range, rights) = (words.next()?, words.next()?);
@@ -29,9 +29,9 @@ fn writable(line: &str) -> Option<(u64, u64)> {
     rights.starts_with("rw").then_some(range)
 }
 
-/// Answers how many bytes could be read.
+/// Returns how many bytes could be read.
 fn search_range(memory: &File, (start, end): (u64, u64), wanted: &[[u8; 32]], found: &mut [Vec<u64>]) -> usize {
-    // What stands across two pieces is found in the second, which begins with the end of the first.
+    // Pieces overlap, so a value that spans two pieces is found in the second.
     let (mut at, mut read, mut piece) = (start, 0, vec![0; PIECE_BYTES]);
     while at < end {
         let length = PIECE_BYTES.min((end - at) as usize);
@@ -42,7 +42,8 @@ fn search_range(memory: &File, (start, end): (u64, u64), wanted: &[[u8; 32]], fo
     read
 }
 
-/// Reads a piece, page by page where some of them cannot be read: zeroes stand for those. Answers how much was read.
+/// Reads a piece. If that fails, reads it page by page, and fills unreadable pages with zeroes. Returns how many bytes
+/// were read.
 fn fill(memory: &File, at: u64, piece: &mut [u8]) -> usize {
     if memory.read_exact_at(piece, at).is_ok() {
         return piece.len();

@@ -1,11 +1,11 @@
-//! What nodes count, as Prometheus reads it.
+//! Reads a node's Prometheus metrics.
 
 use crate::cluster::Cluster;
 use crate::error::{About, Result};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// A gauge or a counter of a node, with its labels, if it is there.
+/// The value of a gauge or counter, if the node exports it. `name` includes the labels.
 pub fn metric(cluster: &Cluster, node: u64, name: &str) -> Result<Option<f64>> {
     let address = cluster.node(node)?.settings.listen.metrics;
     let mut stream = TcpStream::connect(address).about(address)?;

@@ -1,4 +1,4 @@
-//! One clavigerd of ours: its configuration, its process, its faults.
+//! One `clavigerd` under test: its configuration, its process and its faults.
 
 use crate::cluster::SETTLED_WITHIN;
 use crate::error::{About, HarnessError, Result};
@@ -30,16 +30,16 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Three free ports.
+    /// Picks three free ports.
     pub fn free() -> Result<Addresses> {
         Ok(Addresses { callers: ports::free()?, peers: ports::free()?, metrics: ports::free()? })
     }
 }
 
-/// What a configuration file is written from. Tests change it to make a wrong one.
+/// The values from which a node's configuration file is written. Tests change them to get a wrong one.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The node's number.
+    /// The node's id.
     pub id: u64,
     /// The cluster's name.
     pub cluster: String,
@@ -49,13 +49,13 @@ pub struct Settings {
     pub listen: Addresses,
     /// The authority and the node's certificate for callers.
     pub callers: (PathBuf, Credentials),
-    /// The same between nodes.
+    /// The authority and the node's certificate for peers.
     pub peers: (PathBuf, Credentials),
-    /// Every node's number and address for nodes.
+    /// Every node's id and peer address.
     pub members: Vec<(u64, SocketAddrV4)>,
-    /// Who may found the cluster.
+    /// The identities that may initialize the cluster.
     pub founders: Vec<String>,
-    /// More lines, each a whole section.
+    /// Additional TOML, as whole sections.
     pub more: String,
 }
 
@@ -87,13 +87,13 @@ fn tls(port: &str, (ca, own): &(PathBuf, Credentials)) -> String {
 pub struct Node {
     /// What its configuration says.
     pub settings: Settings,
-    /// The environment that it is started with, beside ours: for faults.
+    /// Additional environment variables for the process, for example to inject faults.
     pub environment: Vec<(String, String)>,
     /// Longest time from its start to its first answer.
     pub ready_within: Duration,
-    /// The binary that it runs: `clavigerd`, but where a test wants to see a worse one found out.
+    /// The binary to run: `clavigerd`, unless a test needs another build, such as one with a planted bug.
     pub program: String,
-    /// A ticket that it is started with.
+    /// The join ticket to start it with.
     pub ticket: Option<PathBuf>,
     home: PathBuf,
     process: Option<Process>,
@@ -110,7 +110,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Writes the configuration anew, after its settings were changed.
+    /// Writes the configuration file. Call it after changing `settings`.
     pub fn write_config(&self) -> Result<()> {
         std::fs::write(self.config(), self.settings.to_toml()).about("configuration")
     }
@@ -120,7 +120,7 @@ impl Node {
         self.home.join("clavigerd.toml")
     }
 
-    /// Its number.
+    /// Its id.
     pub fn id(&self) -> u64 {
         self.settings.id
     }
@@ -135,18 +135,18 @@ impl Node {
         self.process.as_ref().map(Process::pid)
     }
 
-    /// What it said so far, in all its lives.
+    /// Its log so far, across all restarts.
     pub fn log(&self) -> Result<String> {
         let log = self.process.as_ref().about("never started")?.log();
         std::fs::read_to_string(log).about(log.display())
     }
 
-    /// Waits until it has said that so often, in all its lives.
+    /// Waits until its log contains `text` at least `times` times, counted across restarts.
     pub async fn comes_to_log(&self, text: &str, times: usize) -> Result<()> {
         let since = Instant::now();
         while self.log()?.matches(text).count() < times {
             if since.elapsed() > SETTLED_WITHIN {
-                return Err(HarnessError::new(format!("node {} does not say {text:?}", self.id())));
+                return Err(HarnessError::new(format!("node {} did not log {text:?} in time", self.id())));
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -172,7 +172,7 @@ impl Node {
         Ok(())
     }
 
-    /// Starts the process by a line for a shell, in the node's own folder; does not wait for anything.
+    /// Starts the process with a shell command, in the node's own folder. Does not wait for it.
     pub fn start_by(&mut self, folder: &Folder, line: &str, tool: &Tool) -> Result<()> {
         let mut command = Command::new("bash");
         tool.surround(command.current_dir(&self.home).args(["-euc", &format!("exec {line}")]));
@@ -180,14 +180,14 @@ impl Node {
         Ok(())
     }
 
-    /// SIGKILL by process id. Answers the id.
+    /// Sends SIGKILL, and returns the process id.
     pub fn kill(&mut self) -> Result<u32> {
         let process = self.process.as_mut().about("not running")?;
         process.kill()?;
         Ok(process.pid())
     }
 
-    /// SIGTERM, and waits for a graceful end with status 0.
+    /// Sends SIGTERM, and waits for a graceful exit with status 0.
     pub fn stop(&mut self, within: Duration) -> Result<()> {
         let ended = self.process.as_mut().about("not running")?.stop(within)?;
         if ended.success() {
@@ -197,23 +197,23 @@ impl Node {
         }
     }
 
-    /// Waits until the process ends by itself; answers its exit status and everything that it said.
+    /// Waits until the process exits by itself. Returns its exit status and its whole log.
     pub fn wait_end(&mut self, within: Duration) -> Result<(i32, String)> {
         let ended = self.process.as_mut().about("not running")?.wait(within)?;
         Ok((ended.code().unwrap_or(-1), self.log()?))
     }
 
-    /// Whether the process has ended.
+    /// Whether the process has exited.
     pub fn has_ended(&mut self) -> Result<bool> {
         Ok(self.process.as_mut().about("not running")?.ended()?.is_some())
     }
 
-    /// A connection as somebody.
+    /// Connects to the node as `who`.
     pub async fn line(&self, ca: &Authority, who: &Credentials) -> Result<Line> {
         Line::open(self.address(), &ca.cert(), Some(who)).await
     }
 
-    /// What the node knows of its own seal, as soon as it answers at all.
+    /// Waits until the node answers, and returns its seal status.
     pub async fn ready(&mut self, ca: &Authority, who: &Credentials) -> Result<GetSealStatusResponse> {
         let started = Instant::now();
         loop {
@@ -222,7 +222,7 @@ impl Node {
                 return answer.about(format!("node {} does not answer; its log: {}", self.id(), self.log()?));
             }
             if self.has_ended()? {
-                return Err(HarnessError::new(format!("node {} ended; its log: {}", self.id(), self.log()?)));
+                return Err(HarnessError::new(format!("node {} exited; its log: {}", self.id(), self.log()?)));
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }

@@ -1,5 +1,4 @@
-//! An OpenPGP key of somebody who lives in a folder: the programs and the calls of a real one, with a file in the place of a
-//! smartcard.
+//! OpenPGP keys for tests. They use the real `gpg`, with files in place of a smartcard.
 
 use crate::error::{About, HarnessError, Result};
 use std::fs::DirBuilder;
@@ -7,25 +6,25 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Everybody's keys, in a folder of their own: nobody else's agent is asked.
+/// A GnuPG home folder with all test keys. It has its own agent, so no real user's agent is contacted.
 pub struct Keys {
     home: PathBuf,
 }
 
-/// Where they lie for whoever has that home.
+/// The GnuPG folder under `home`.
 pub fn folder(home: &Path) -> PathBuf {
     home.join("gnupg")
 }
 
 impl Keys {
-    /// None yet.
+    /// Creates an empty keyring under `home`.
     pub fn at(home: &Path) -> Result<Keys> {
         let home = folder(home);
         DirBuilder::new().mode(0o700).create(&home).about(home.display())?;
         Ok(Keys { home })
     }
 
-    /// Makes a key that goes by that name, with no passphrase.
+    /// Generates a key with this name and no passphrase.
     pub fn make(&self, name: &str) -> Result<()> {
         let words =
             ["--batch", "--quiet", "--passphrase", "", "--quick-gen-key", name, "future-default", "default", "never"];

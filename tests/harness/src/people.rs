@@ -1,4 +1,4 @@
-//! Custodians: persons with a private file, a certificate, and a share file once the cluster is founded.
+//! Test custodians. Each has a private file, a certificate, and a share file once the cluster is initialized.
 
 use crate::error::Result;
 use crate::pki::{Authority, Credentials, path, uri};
@@ -6,14 +6,14 @@ use crate::tool::{Ran, Tool};
 use std::path::{Path, PathBuf};
 use std::process::Child;
 
-/// Somebody who holds a share.
+/// The holder of a share.
 #[derive(Clone)]
 pub struct Custodian {
     /// The last part of their URI.
     pub name: String,
-    /// Their age identity and signing key.
+    /// The file with their age identity and signing key.
     pub private: PathBuf,
-    /// What `init` needs to know of them.
+    /// The public file that `operator init` takes.
     pub public: PathBuf,
     /// Their certificate.
     pub credentials: Credentials,
@@ -21,12 +21,12 @@ pub struct Custodian {
 }
 
 impl Custodian {
-    /// Makes their keys, as they would themselves, and has their certificate issued.
+    /// Generates their keys with the command line, and issues their certificate.
     pub fn create(tool: &Tool, callers: &Authority, folder: PathBuf, name: &str) -> Result<Custodian> {
         Custodian::create_with(tool, callers, folder, name, &[])
     }
 
-    /// The same, with more words for whoever makes the keys.
+    /// Like `create`, with extra arguments for `custodian keygen`.
     pub fn create_with(
         tool: &Tool,
         callers: &Authority,
@@ -59,7 +59,7 @@ impl Custodian {
         Tool::ended(self.begin_to_offer(&[node], share, &[])?)
     }
 
-    /// The same, with more words, and without waiting for its end.
+    /// Like `offer_share`, with extra arguments. Does not wait for the command to exit.
     pub fn begin_to_offer(&self, nodes: &[impl ToString], share: &Path, more: &[&str]) -> Result<Child> {
         let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         let tool = self.tool.clone().with("CLAVIGER_ADDR", nodes.join(","));
@@ -68,7 +68,7 @@ impl Custodian {
     }
 }
 
-/// The tool with somebody's certificate.
+/// The command line with the certificate of `who`.
 pub fn as_caller(tool: &Tool, who: &Credentials) -> Tool {
     tool.clone().with("CLAVIGER_CERT", &who.cert).with("CLAVIGER_KEY_FILE", &who.key)
 }

@@ -1,4 +1,4 @@
-//! Certificates, made as a newcomer makes them: by the command line.
+//! Certificates, created with the command line as a new user would.
 
 use crate::error::{About, Result};
 use crate::tool::Tool;
@@ -36,18 +36,18 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes one.
+    /// Creates an authority in `folder`.
     pub fn create(tool: &Tool, folder: PathBuf) -> Result<Authority> {
         tool.must(&["cert", "create-ca", "--out", path(&folder)])?;
         Ok(Authority { folder, tool: tool.clone() })
     }
 
-    /// Its certificate.
+    /// The path of its certificate.
     pub fn cert(&self) -> PathBuf {
         self.folder.join("ca.crt")
     }
 
-    /// Its private key.
+    /// The path of its private key.
     pub fn key(&self) -> PathBuf {
         self.folder.join("ca.key")
     }
@@ -64,12 +64,12 @@ impl Authority {
     }
 }
 
-/// Who somebody is.
+/// The SPIFFE URI of an identity.
 pub fn uri(kind: &str, name: &str) -> String {
     format!("spiffe://{DOMAIN}/claviger/{kind}/{name}")
 }
 
-/// A path as an argument: ours are all text.
+/// A path as a command line argument. All paths in tests are UTF-8.
 pub fn path(path: &Path) -> &str {
     path.to_str().unwrap_or("?")
 }

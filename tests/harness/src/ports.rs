@@ -1,4 +1,4 @@
-//! Free ports on loopback, taken from below the range that outgoing connections use, so that nobody else picks them.
+//! Free ports on loopback. They lie below the ephemeral range, so that outgoing connections do not take them.
 
 use crate::error::{HarnessError, Result};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
@@ -14,7 +14,7 @@ const PORTS_OF_SLOT: u32 = 256;
 
 static TAKEN: AtomicU32 = AtomicU32::new(0);
 
-/// An address on loopback where nobody listens, given out once by this process.
+/// A free address on loopback. This process returns each address only once.
 pub fn free() -> Result<SocketAddrV4> {
     let start = first_offset();
     for _ in 0..COUNT {
@@ -28,8 +28,8 @@ pub fn free() -> Result<SocketAddrV4> {
     Err(HarnessError::new("no free port on loopback"))
 }
 
-/// A port is free between its choice and the start of its node, and during each restart. So the tests of one run get ranges that do
-/// not overlap; other processes begin at places that probably differ.
+/// A chosen port stays unbound until its node starts, and during each restart. So the tests of one run get disjoint
+/// ranges; other processes start at offsets that probably differ.
 fn first_offset() -> u32 {
     let slot = std::env::var("NEXTEST_TEST_GLOBAL_SLOT").ok().and_then(|slot| slot.parse::<u32>().ok());
     match slot {

@@ -1,4 +1,4 @@
-//! One process of ours: started with a log file, ended by its id, waited for.
+//! A child process with a log file, which can be signalled by its id and waited for.
 
 use crate::error::{About, HarnessError, Result};
 use crate::folder::Folder;
@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How often something that cannot be awaited is looked at.
+/// The polling interval for conditions that cannot be awaited.
 pub const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// A process that runs, or has ended. Not ended by being dropped: its folder's guardian does that.
+/// A process that is running or has exited. Dropping it does not kill it: its folder's cleanup process does that.
 pub struct Process {
     child: Child,
     mark: PathBuf,
@@ -20,7 +20,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts it. Both its outputs are added to `logs/{name}.log` in the folder.
+    /// Starts the process, and appends its standard output and error to `logs/{name}.log` in the folder.
     pub fn start(folder: &Folder, name: &str, command: &mut Command) -> Result<Process> {
         let log = folder.join(format!("logs/{name}.log"));
         let file = OpenOptions::new().create(true).append(true).open(&log).about(log.display())?;
@@ -36,12 +36,12 @@ impl Process {
         self.child.id()
     }
 
-    /// Where its outputs go.
+    /// The path of its log file.
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// How it ended, if it has.
+    /// Its exit status, if it has exited.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
         let ended = self.child.try_wait()?;
         if ended.is_some() {
@@ -50,7 +50,7 @@ impl Process {
         Ok(ended)
     }
 
-    /// SIGKILL by process id, and waits until it is gone.
+    /// Sends SIGKILL, and waits until the process is gone.
     pub fn kill(&mut self) -> Result<ExitStatus> {
         self.signal(Signal::KILL)?;
         let ended = self.child.wait()?;
@@ -58,13 +58,13 @@ impl Process {
         Ok(ended)
     }
 
-    /// SIGTERM, and waits for a graceful end.
+    /// Sends SIGTERM, and waits for a graceful exit.
     pub fn stop(&mut self, within: Duration) -> Result<ExitStatus> {
         self.signal(Signal::TERM)?;
         self.wait(within)
     }
 
-    /// Waits until it ends by itself.
+    /// Waits until it exits by itself.
     pub fn wait(&mut self, within: Duration) -> Result<ExitStatus> {
         let started = Instant::now();
         while started.elapsed() < within {

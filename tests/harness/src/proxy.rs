@@ -1,5 +1,5 @@
-//! Somebody between a caller and a node, whom both let in: with a certificate of the right authority on either side. It passes
-//! everything on, and keeps what it has heard. On request it changes words in the answers, as a node that lies could.
+//! A man-in-the-middle proxy between a caller and a node, with a valid certificate on each side. It forwards and
+//! records all traffic. On request it replaces text in the responses, as a malicious node could.
 
 use crate::error::{About, Result};
 use crate::flood::connect;
@@ -16,10 +16,10 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
 type Heard = Arc<Mutex<Vec<u8>>>;
-/// A word, and the one that takes its place.
+/// A text to find, and its replacement.
 type Lie = Arc<Mutex<Option<(String, String)>>>;
 
-/// The proxy. It ends when it is dropped.
+/// The proxy. It stops when it is dropped.
 pub struct Proxy {
     /// Where it listens.
     pub address: SocketAddrV4,
@@ -28,7 +28,7 @@ pub struct Proxy {
     task: JoinHandle<()>,
 }
 
-/// Whom it speaks to, and as whom.
+/// The node behind the proxy, and the identity with which the proxy connects to it.
 #[derive(Clone)]
 struct Behind {
     node: SocketAddrV4,
@@ -39,7 +39,7 @@ struct Behind {
 }
 
 impl Proxy {
-    /// Listens with a certificate of that authority, and speaks to the node with somebody's own.
+    /// Listens with a node certificate from `authority`, and connects to the node as `who`.
     pub async fn before(node: SocketAddrV4, authority: &Authority, who: &Credentials) -> Result<Proxy> {
         let shown = authority.issue("node", "99")?;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
@@ -63,9 +63,9 @@ impl Proxy {
         *self.lie.lock().expect("no holder panics") = Some((word.into(), with.into()));
     }
 
-    /// Everything that went by, in clear.
+    /// All forwarded bytes, decrypted.
     pub fn heard(&self) -> Vec<u8> {
-        self.heard.lock().expect("nobody panics with it").clone()
+        self.heard.lock().expect("no holder panics").clone()
     }
 }
 
@@ -101,11 +101,11 @@ impl Behind {
     }
 }
 
-/// Until one of them has no more to say, or does not listen any more.
+/// Copies one direction until either side closes.
 async fn hand_on(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, heard: &Heard, lie: &Lie) {
     let mut bytes = vec![0; 1 << 16];
     while let Ok(count @ 1..) = from.read(&mut bytes).await {
-        heard.lock().expect("nobody panics with it").extend_from_slice(&bytes[..count]);
+        heard.lock().expect("no holder panics").extend_from_slice(&bytes[..count]);
         if let Some((word, with)) = lie.lock().expect("no holder panics").as_ref() {
             let found: Vec<usize> = memchr::memmem::find_iter(&bytes[..count], word).collect();
             found.into_iter().for_each(|at| bytes[at..at + with.len()].copy_from_slice(with.as_bytes()));

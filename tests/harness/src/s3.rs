@@ -1,4 +1,4 @@
-//! An S3 server on loopback that is not ours: moto, which `make setup` takes from PyPI.
+//! A third-party S3 server on loopback: moto, which `make setup` installs from PyPI.
 
 use crate::error::{About, HarnessError, Result};
 use crate::folder::Folder;
@@ -32,7 +32,7 @@ impl Bucket {
         while !bucket.make().is_ok_and(|said| said.contains(" 200 OK")) {
             if started.elapsed() > READY_WITHIN {
                 let log = std::fs::read_to_string(bucket.process.log())?;
-                return Err(HarnessError::new(format!("moto makes no bucket: {log}")));
+                return Err(HarnessError::new(format!("moto did not create the bucket: {log}")));
             }
             std::thread::sleep(LOOK_EVERY);
         }
@@ -44,7 +44,7 @@ impl Bucket {
         "s3://keys/prod"
     }
 
-    /// The variables that a program finds it by.
+    /// The environment variables with which a program reaches the bucket.
     pub fn settings(&self) -> [(&'static str, String); 4] {
         [
             ("AWS_ENDPOINT_URL", format!("http://{}", self.address)),
@@ -54,7 +54,7 @@ impl Bucket {
         ]
     }
 
-    /// Runs `claviger-backup` for it, in the surroundings of that tool.
+    /// Runs `claviger-backup` against this bucket, with the environment of `tool`.
     pub fn backup(&self, tool: &Tool, words: &[&str]) -> Result<()> {
         let mut command = Command::new(binary("claviger-backup")?);
         tool.surround(&mut command).envs(self.settings()).env("CLAVIGER_BACKUP_TO", self.url()).args(words);

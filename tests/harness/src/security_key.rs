@@ -1,4 +1,4 @@
-//! A made-up FIDO2 key behind the real `ssh-keygen`.
+//! A simulated FIDO2 key behind the real `ssh-keygen`.
 
 use crate::disk::compile_with;
 use crate::error::{About, Result};

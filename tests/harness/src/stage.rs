@@ -1,4 +1,4 @@
-//! Where the tests of one file play: one cluster for all of them, one after the other, and what must be so after each.
+//! Test fixtures: a cluster that the tests of one file use in turn, and the checks that must pass after each test.
 
 use crate::cluster::Cluster;
 use crate::error::{About, Result};
@@ -16,18 +16,18 @@ use tonic::Code;
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("threads for the runtime"));
 
-/// The key that the valid call after each refusal uses.
+/// The key for the valid calls that follow each refusal.
 pub const WITNESS: &str = "tenants/default/keys/witness";
 
-/// Longest that a test may take, several times what the longest needs: one that waits for ever fails, and is named.
+/// Timeout of a test, several times what the longest needs. A test that hangs fails under its own name.
 const ENDS_WITHIN: Duration = Duration::from_secs(900);
 
-/// Runs a test that brings its own cluster.
+/// Runs a test that starts its own cluster.
 ///
 /// # Panics
-/// When it does not end.
+/// If the test times out.
 pub fn alone<T>(test: impl Future<Output = T>) -> T {
-    RUNTIME.block_on(async { timeout(ENDS_WITHIN, test).await.expect("a test that ends") })
+    RUNTIME.block_on(async { timeout(ENDS_WITHIN, test).await.expect("the test timed out") })
 }
 
 /// One cluster of three open nodes, started by the first test that asks for it.
@@ -37,16 +37,16 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// A stage where nothing stands yet.
+    /// Creates the fixture. The cluster starts on first use.
     pub const fn new(purpose: &'static str) -> Stage {
         Stage { purpose, cluster: Mutex::const_new(None) }
     }
 
-    /// Plays a test in which everything is refused: afterwards the state is what it was, and valid calls succeed at
-    /// every node.
+    /// Runs a test whose calls are all refused. Then asserts that the state is unchanged, and that valid calls succeed
+    /// at every node.
     ///
     /// # Panics
-    /// When that is not so.
+    /// If either check fails.
     pub fn unharmed(&self, test: impl AsyncFnOnce(&mut Cluster)) {
         self.play(async |cluster| {
             let before = State::read(cluster).await.expect("state before");
@@ -57,10 +57,10 @@ impl Stage {
         });
     }
 
-    /// Plays a test.
+    /// Runs a test with exclusive use of the cluster.
     ///
     /// # Panics
-    /// When the cluster does not start, or the test does not end.
+    /// If the cluster does not start, or the test times out.
     pub fn play(&self, test: impl AsyncFnOnce(&mut Cluster)) {
         RUNTIME.block_on(async {
             let mut place = self.cluster.lock().await;
@@ -69,7 +69,7 @@ impl Stage {
                 create(&cluster, WITNESS).await.expect("a key for the valid calls");
                 *place = Some(cluster);
             }
-            timeout(ENDS_WITHIN, test(place.as_mut().expect("just put there"))).await.expect("a test that ends");
+            timeout(ENDS_WITHIN, test(place.as_mut().expect("just put there"))).await.expect("the test timed out");
         });
     }
 }
@@ -85,7 +85,7 @@ pub struct State {
 }
 
 impl State {
-    /// Reads it through the first node that answers, with barriers.
+    /// Reads the state linearizably, through the first node that answers.
     pub async fn read(cluster: &Cluster) -> Result<State> {
         let status = cluster.status().await?;
         let line = cluster.line(status.node, &cluster.administrator).await?;
@@ -102,7 +102,7 @@ impl State {
     }
 }
 
-/// Makes a key.
+/// Creates a key, unless it exists.
 pub async fn create(cluster: &Cluster, name: &str) -> Result<()> {
     let line = cluster.line(cluster.status().await?.node, &cluster.administrator).await?;
     let made = line.keys().create_key(CreateKeyRequest { name: name.into(), ..Default::default() }).await;
@@ -112,21 +112,21 @@ pub async fn create(cluster: &Cluster, name: &str) -> Result<()> {
     }
 }
 
-/// Encrypts through one node as the program that may.
+/// Encrypts through one node as `cluster.service`.
 pub async fn encrypt(cluster: &Cluster, node: u64, key: &str, plaintext: &[u8]) -> Result<Vec<u8>> {
     let line = cluster.line(node, &cluster.service).await?;
     let ask = EncryptRequest { name: key.into(), plaintext: plaintext.to_vec().into(), ..Default::default() };
     Ok(line.crypto().encrypt(ask).await.about(format!("encrypt through node {node}"))?.into_inner().ciphertext.to_vec())
 }
 
-/// Decrypts through one node as somebody.
+/// Decrypts through one node as `who`.
 pub async fn decrypt_as(cluster: &Cluster, node: u64, who: &Credentials, key: &str, sealed: &[u8]) -> Result<Vec<u8>> {
     let line = cluster.line(node, who).await?;
     let ask = DecryptRequest { name: key.into(), ciphertext: sealed.to_vec().into(), ..Default::default() };
     Ok(line.crypto().decrypt(ask).await.about(format!("decrypt through node {node}"))?.into_inner().plaintext.to_vec())
 }
 
-/// What one node encrypts, every open node decrypts.
+/// Checks that every open node decrypts what the first one encrypts.
 pub async fn valid_calls(cluster: &Cluster) -> Result<()> {
     let status = cluster.status().await?;
     let open: Vec<u64> = status.nodes.iter().filter(|n| n.state() == SealState::Open).map(|n| n.node).collect();

@@ -1,11 +1,11 @@
-//! How the story is told: short lines for somebody who watches, and every claim checked before it is told.
+//! Prints the progress of the demo and the drills in short lines. Every claim is checked before it is printed.
 
 use crate::error::{HarnessError, Result};
 use std::fmt::Display;
 use std::io::Write;
 use std::time::Instant;
 
-/// The teller. Remembers which step the story is at, so that a failure can name it.
+/// Prints steps and checks. Remembers the current step, so that a failure can name it.
 pub struct Tale {
     began: Instant,
     step: usize,
@@ -26,40 +26,40 @@ impl Tale {
         say(format_args!("\n{:>2}. {title}", self.step));
     }
 
-    /// Tells what was seen.
+    /// Prints an observation.
     pub fn tell(&self, what: impl Display) {
         say(format_args!("    {what}"));
     }
 
-    /// Tells something that was compared, or ends the story.
+    /// Prints `what` as passed if `passed` is true. Otherwise returns an error.
     pub fn check(&self, good: bool, what: impl Display) -> Result<()> {
         if good {
             say(format_args!("    ok  {what}"));
             return Ok(());
         }
-        Err(HarnessError::new(format!("not so: {what}")))
+        Err(HarnessError::new(format!("check failed: {what}")))
     }
 
-    /// Compares two values, and tells what their being equal means.
+    /// Like `check`, for the equality of two values. The error shows both.
     pub fn same<T: PartialEq + std::fmt::Debug>(&self, found: &T, wanted: &T, what: impl Display) -> Result<()> {
         if found == wanted {
             return self.check(true, what);
         }
-        Err(HarnessError::new(format!("not so: {what}: wanted {wanted:?}, found {found:?}")))
+        Err(HarnessError::new(format!("check failed: {what}: expected {wanted:?}, found {found:?}")))
     }
 
-    /// Ends the story before its time.
+    /// Prints the error, and the step at which it happened.
     pub fn failed(&self, trouble: &HarnessError) {
         say(format_args!("\nFAILED at step {}, {}: {trouble}", self.step, self.title));
     }
 
-    /// Seconds since it began.
+    /// Seconds since the start.
     pub fn seconds(&self) -> f64 {
         self.began.elapsed().as_secs_f64()
     }
 }
 
-/// One line on the standard output. A watcher who has gone away is no reason to stop.
+/// Prints one line to the standard output. Ignores errors, so that a closed pipe does not stop the run.
 pub fn say(line: impl Display) {
     writeln!(std::io::stdout(), "{line}").ok();
 }

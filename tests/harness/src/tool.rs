@@ -1,4 +1,4 @@
-//! The command line `claviger`, run as a person would run it, and where our binaries are.
+//! Runs the command line `claviger` as a user would, and locates our binaries.
 
 use crate::error::{About, HarnessError, Result};
 use crate::openpgp;
@@ -7,14 +7,14 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// What a run of the tool left.
+/// The exit status and output of a finished command.
 #[derive(Debug)]
 pub struct Ran {
     /// Exit status; -1 for a signal.
     pub code: i32,
-    /// What it wrote.
+    /// The standard output.
     pub stdout: Vec<u8>,
-    /// What it said beside.
+    /// The standard error.
     pub stderr: String,
 }
 
@@ -30,7 +30,7 @@ impl Ran {
     }
 }
 
-/// `claviger` with its surroundings: which cluster, who asks.
+/// The command line `claviger` with its environment: the cluster's addresses and the caller's identity.
 #[derive(Clone, Default)]
 pub struct Tool {
     variables: Vec<(String, String)>,
@@ -38,7 +38,8 @@ pub struct Tool {
 }
 
 impl Tool {
-    /// The tool with nothing set, and a home folder without anybody's configuration.
+    /// The command line with no settings, and with `home` as its home folder, so that no real user's configuration
+    /// applies.
     pub fn at_home(home: &Path) -> Tool {
         let tool = Tool::default().with("HOME", home).with("XDG_CONFIG_HOME", home.join(".config"));
         tool.with("GNUPGHOME", openpgp::folder(home))
@@ -50,19 +51,19 @@ impl Tool {
         self
     }
 
-    /// Run in that folder, where relative paths begin.
+    /// Sets the working directory.
     pub fn in_folder(mut self, folder: &Path) -> Tool {
         self.folder = Some(folder.to_owned());
         self
     }
 
-    /// The environment as lines for a shell.
+    /// The `CLAVIGER_` variables as `export` lines for a shell.
     pub fn exports(&self) -> impl Iterator<Item = String> {
         let ours = self.variables.iter().filter(|(name, _)| name.starts_with("CLAVIGER_"));
         ours.map(|(name, value)| format!("export {name}={value}"))
     }
 
-    /// Another program in the same surroundings, with nothing of ours from outside.
+    /// Gives another command this environment, and removes inherited `CLAVIGER_` variables.
     pub fn surround<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("CLAVIGER_")) {
             command.env_remove(name);
@@ -70,22 +71,23 @@ impl Tool {
         command.envs(self.variables.iter().cloned())
     }
 
-    /// Runs it to its end.
+    /// Runs the command line, and waits for it to exit.
     pub fn run<A: AsRef<OsStr>>(&self, arguments: &[A]) -> Result<Ran> {
         self.run_with(arguments, b"")
     }
 
-    /// Runs it to its end with something on its standard input.
+    /// Like `run`, with `input` on the standard input.
     pub fn run_with<A: AsRef<OsStr>>(&self, arguments: &[A], input: &[u8]) -> Result<Ran> {
         let mut child = self.start(arguments)?;
         if let Some(mut stdin) = child.stdin.take() {
-            // A tool that ends before it has read everything is judged by its exit status.
+            // Ignore a failed write: if the command exits before it has read everything, its exit status decides.
             stdin.write_all(input).ok();
         }
         Tool::ended(child)
     }
 
-    /// Runs a line for a shell at a terminal, where `typed` is typed. What the terminal shows is the standard output.
+    /// Runs a shell command at a terminal, and types `typed`. The terminal's contents are returned as the standard
+    /// output.
     pub fn run_at_terminal(&self, line: &str, typed: &str) -> Result<Ran> {
         let mut child = self.start_at_terminal(line)?;
         if let Some(mut stdin) = child.stdin.take() {
@@ -124,14 +126,14 @@ impl Tool {
         command.spawn().about("claviger")
     }
 
-    /// Waits for its end, and takes what is left of its output.
+    /// Waits for a command to exit, and collects its remaining output.
     pub fn ended(child: Child) -> Result<Ran> {
         let out = child.wait_with_output()?;
         let stderr = String::from_utf8_lossy(&out.stderr).into_owned();
         Ok(Ran { code: out.status.code().unwrap_or(-1), stdout: out.stdout, stderr })
     }
 
-    /// Runs it; anything but exit status 0 is trouble.
+    /// Like `run`, but any exit status other than 0 is an error.
     pub fn must<A: AsRef<OsStr>>(&self, arguments: &[A]) -> Result<Ran> {
         let ran = self.run(arguments)?;
         if ran.code == 0 {
@@ -142,14 +144,14 @@ impl Tool {
     }
 }
 
-/// An example of the client library, built with its tests.
+/// The path of an example of the client library, which is built with its tests.
 pub fn example(name: &str) -> Result<PathBuf> {
     let beside = binary("clavigerd")?.with_file_name("examples").join(name);
     let built = beside.is_file().then_some(beside);
     built.about(format!("{name} is not built; run `cargo build -p claviger-client --examples --profile ci` first"))
 }
 
-/// One of our binaries: beside the running executable, or one folder up, where tests run.
+/// The path of one of our binaries: beside the running executable, or one folder up for tests.
 pub fn binary(name: &str) -> Result<PathBuf> {
     let here = std::env::current_exe()?;
     let found = here.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|path| path.is_file());

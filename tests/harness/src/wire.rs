@@ -1,5 +1,5 @@
-//! One connection to one node as one identity, with nothing clever in it: no retries, no moving on. What the node says
-//! is what the test sees.
+//! A plain connection to one node as one identity, without retries or failover. A test sees exactly what the node
+//! returns.
 
 use crate::error::{About, Result};
 use crate::pki::Credentials;
@@ -18,7 +18,7 @@ use tonic_types::StatusExt;
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// A connection.
+/// A gRPC connection to one node.
 #[derive(Clone)]
 pub struct Line {
     channel: Channel,
@@ -33,7 +33,7 @@ macro_rules! services {
 }
 
 impl Line {
-    /// Connects. Without credentials no certificate is shown.
+    /// Connects. Without credentials, it presents no certificate.
     pub async fn open(node: SocketAddrV4, ca: &Path, who: Option<&Credentials>) -> Result<Line> {
         let mut tls = ClientTlsConfig::new().domain_name(node.ip().to_string());
         tls = tls.ca_certificate(Certificate::from_pem(std::fs::read(ca).about(ca.display())?));
@@ -51,37 +51,37 @@ impl Line {
     }
 
     services!(
-        /// Keys and their lives.
+        /// The lifecycle of keys.
         keys: KeysClient,
         /// Encrypting and decrypting.
         crypto: CryptoClient,
-        /// Founding, opening, sealing.
+        /// Initializing, opening, sealing.
         seal: SealClient,
         /// The cluster's status.
         cluster: ClusterClient,
         /// Roles and denials.
         roles: RolesClient,
-        /// The audit book.
+        /// The audit log.
         audit: AuditClient,
-        /// What serves (`grpc.health.v1`).
+        /// Health checks (`grpc.health.v1`).
         health: HealthClient
     );
 }
 
-/// The innermost reason: tonic's own says "transport error".
+/// The error with all its sources, because tonic's own message is only "transport error".
 fn rooted(error: &dyn std::error::Error) -> String {
     let reasons = std::iter::successors(Some(error), |e| e.source());
     reasons.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// A request that says how long it will be waited for.
+/// A request with a deadline.
 pub fn within<T>(message: T, deadline: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(deadline);
     request
 }
 
-/// What a refusal says to programs: its code and the reason in its `google.rpc.ErrorInfo`.
+/// The machine-readable part of a refusal: its code, and the reason in its `google.rpc.ErrorInfo`.
 pub type Refusal = (Code, String);
 
 /// Reads the reason out of a status' details; empty where there is none.
@@ -89,7 +89,7 @@ pub fn reason(status: &Status) -> String {
     status.get_details_error_info().map(|info| info.reason).unwrap_or_default()
 }
 
-/// The refusal in an answer, or nothing when it was a yes.
+/// The code and reason of a failed call; `None` if it succeeded.
 pub fn refusal<T>(answer: Result<T, Status>) -> Option<Refusal> {
     answer.err().map(|status| (status.code(), reason(&status)))
 }

@@ -1,4 +1,4 @@
-//! Each operation of each family of algorithms at the leader, in turns with the same operation in this process.
+//! Measures each operation of each algorithm family at the leader, against the same operation in this process.
 
 use super::bulk::on_this_thread;
 use super::{Case, Target};
@@ -31,7 +31,7 @@ const MEASURED: [Algorithm; 12] = [
 const DATA: &[u8] = &[7; 32];
 const IN_FLIGHT: usize = 16;
 
-/// A case that sends this request again and again.
+/// A case that repeats this request at a node.
 macro_rules! at_node {
     ($target:expr, $word:expr, $method:ident, $request:expr) => {{
         let request = $request;

@@ -1,4 +1,5 @@
-//! The longest message and whole files, in turns with the cipher alone: what transport, framing and audit take of its speed.
+//! Measures the longest message and whole files against the bare cipher, to show what transport, framing and audit
+//! cost.
 
 use super::calls::{KEY, encrypt};
 use super::meter::{Sample, sample};
@@ -19,7 +20,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 /// Bytes of the longest plaintext of a message, and of a chunk of a file.
 pub(super) const CHUNK_BYTES: usize = 65_536;
-/// Messages under way.
+/// Messages in flight.
 const IN_FLIGHT: usize = 16;
 
 const ALONE: &str = "AES-256-GCM alone, 64 KiB, one thread";
@@ -38,7 +39,7 @@ pub async fn cases(cluster: &Cluster, lasts: Duration) -> Result<Vec<Case>> {
     ])
 }
 
-/// Seals in place, again and again.
+/// Measures the bare cipher: encrypts one chunk in place repeatedly.
 pub(super) fn alone(lasts: Duration) -> Result<Sample> {
     let (key, mut chunk) = (AeadKey::new(&Secret32::copy_from(&[7; 32]).about("32 bytes")?), vec![7; CHUNK_BYTES]);
     Ok(on_this_thread(lasts, || key.seal_in_place(&[0; 12], &[], &mut chunk)))
@@ -60,8 +61,8 @@ fn time_us(clock: ClockId) -> u64 {
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
 }
 
-/// One file that is as long as a measurement lasts. The client encrypts it, so the time is that of this process. It has no latencies: there is one
-/// operation.
+/// Encrypts one file for the whole duration. The client does the encryption, so the CPU time is that of this process.
+/// There is only one operation, so there are no latencies.
 fn file(client: Client, lasts: Duration) -> Case {
     Case::new(SEALED, move || {
         let client = client.clone();
@@ -77,7 +78,7 @@ fn file(client: Client, lasts: Duration) -> Case {
     })
 }
 
-/// Bytes without end, until a time has come.
+/// A reader that yields bytes until a deadline.
 struct Lasting {
     ends: Instant,
 }
@@ -94,7 +95,7 @@ impl AsyncRead for Lasting {
     }
 }
 
-/// The same as speeds: on the clock, and for a second of the servers' processor time.
+/// Adds the results as throughput: per second of wall time, and per second of CPU time.
 pub fn speeds(results: &mut Results) {
     let measured: Vec<_> =
         [ALONE, MESSAGE, SEALED].into_iter().filter_map(|name| Some((name, *results.sample(name)?))).collect();

@@ -1,4 +1,4 @@
-//! Small messages, in turns with empty ones of the same server.
+//! Measures small messages against empty calls to the same server.
 
 use super::meter::{Sample, flow};
 use super::{Case, Target};
@@ -23,11 +23,11 @@ pub const KEY: &str = "tenants/default/keys/bench";
 const SMALL_BYTES: usize = 32;
 /// Items of a batch.
 const ITEMS: usize = 100;
-/// Batches under way.
+/// Batches in flight.
 const BATCHES: usize = 4;
-/// Operations under way in unary cases.
+/// Operations in flight in unary cases.
 const IN_FLIGHT: [usize; 4] = [1, 16, 64, 256];
-/// Items under way on one stream.
+/// Items in flight on one stream.
 const ON_STREAM: [usize; 2] = [64, 256];
 
 /// Makes the key.
@@ -58,7 +58,7 @@ fn request(bytes: usize) -> EncryptRequest {
     EncryptRequest { name: KEY.into(), plaintext: vec![7; bytes].into(), ..Default::default() }
 }
 
-/// As long as the request that it stands beside.
+/// A baseline payload as long as the encrypt request that it is compared with.
 fn load() -> Load {
     Load { body: Bytes::from(request(SMALL_BYTES).encode_to_vec()) }
 }
@@ -83,7 +83,7 @@ pub fn encrypt(target: &Target, name: &str, bytes: usize, in_flight: usize) -> C
     })
 }
 
-/// Batches: the figures are of an item, but for the latencies.
+/// Batches of encryptions. Rate and CPU time are per item; latencies are per batch.
 fn batch(target: &Target) -> Case {
     let asked = BatchEncryptRequest { requests: vec![request(SMALL_BYTES); ITEMS], ..Default::default() };
     let name = format!("batch of {ITEMS} x 32 B, leader, {BATCHES}: of an item");

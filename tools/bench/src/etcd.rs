@@ -1,5 +1,5 @@
-//! The peer that durable writes and failovers are measured against: three nodes of etcd, mutual TLS, syncing as it does by
-//! default. Spoken to as any of its clients speak: `etcdserverpb.KV/Put`.
+//! The reference for durable writes and failovers: three etcd nodes with mutual TLS and default syncing. It is called
+//! as by any etcd client, with `etcdserverpb.KV/Put`.
 
 use bytes::Bytes;
 use claviger_harness::error::{About, HarnessError, Result};
@@ -30,7 +30,7 @@ struct PutRequest {
     value: Bytes,
 }
 
-/// `etcdserverpb.PutResponse`: what it says is not looked at.
+/// `etcdserverpb.PutResponse`. Its fields are ignored.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct PutResponse {}
 
@@ -63,7 +63,7 @@ pub struct Member {
     process: Option<Process>,
 }
 
-/// Three nodes, and what their clients show them.
+/// Three etcd nodes, and the certificate that their clients present.
 pub struct Etcd {
     folder: Folder,
     /// The nodes.
@@ -74,12 +74,12 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Whether there is an etcd to be measured against on this machine.
+    /// Whether `etcd` is on the path.
     pub fn is_there() -> bool {
         Command::new("etcd").arg("--version").output().is_ok_and(|ran| ran.status.success())
     }
 
-    /// Starts three nodes of so many threads each (0 for as many as they like), and waits until they take writes.
+    /// Starts three nodes with `threads` threads each (0 for etcd's default), and waits until they accept writes.
     pub async fn start(threads: usize) -> Result<Etcd> {
         let folder = Folder::new("etcd")?;
         let (ca, ca_pem) = authority()?;
@@ -164,7 +164,7 @@ impl Etcd {
         Err(HarnessError::new("no node of etcd leads"))
     }
 
-    /// Waits until a node takes writes.
+    /// Waits until a node accepts writes.
     pub async fn takes_writes(&self, n: usize) -> Result<()> {
         let started = Instant::now();
         loop {
@@ -175,7 +175,7 @@ impl Etcd {
             match written {
                 Ok(()) => return Ok(()),
                 Err(_) if started.elapsed() < READY_WITHIN => tokio::time::sleep(LOOK_EVERY).await,
-                Err(trouble) => return Err(HarnessError::new(format!("etcd takes no writes: {trouble}"))),
+                Err(trouble) => return Err(HarnessError::new(format!("etcd accepts no writes: {trouble}"))),
             }
         }
     }

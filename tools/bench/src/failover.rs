@@ -1,5 +1,5 @@
-//! Leaders that are killed, on our side and on etcd's: how long until the next write is acknowledged, and for how long no
-//! encryption comes back from those who are left.
+//! Kills our leaders and etcd's. Measures the time until the next acknowledged write, and the longest gap between
+//! encryptions at the surviving nodes.
 
 use super::calls::KEY;
 use super::etcd::{self, Etcd};
@@ -18,17 +18,17 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{Sender, channel};
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Election time-outs of both sides, as they are by default: said beside the figures.
+/// The default election timeouts of both systems, which are printed with the results.
 pub const ELECTIONS: &str =
     "election time-outs, in ms: claviger 401 to 600, heartbeat 100; etcd 1000 to 2000, heartbeat 100";
 /// How long the next write may take.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(30);
-/// Encryptions under way at one survivor.
+/// Encryptions in flight at each surviving node.
 const IN_FLIGHT: usize = 4;
-/// How stale an answer may be where that is allowed, in milliseconds: as much as a node grants.
+/// Staleness that the stale reads allow, in milliseconds: the most that a node accepts.
 const STALE_MS: u32 = 2_000;
 
-/// What came of one kill, in milliseconds.
+/// The measurements, one entry per kill, in milliseconds.
 #[derive(Default)]
 struct Kills {
     next_write: Vec<f64>,
@@ -36,10 +36,10 @@ struct Kills {
     gap_stale: Vec<f64>,
 }
 
-/// Longest gap that is aimed at, in milliseconds.
+/// Target for the longest gap, in milliseconds.
 const GAP_AIM_MS: u32 = 30;
 
-/// Kills leaders on both sides, in turns.
+/// Kills our leader and etcd's alternately.
 pub async fn kill_leaders(
     kills: usize,
     cluster: &mut Cluster,
@@ -118,8 +118,8 @@ async fn their_failover(etcd: &mut Etcd, number: usize) -> Result<f64> {
     Ok(next_write)
 }
 
-/// Begins a write every few milliseconds, whatever becomes of those before: one that went to the leader that died may be
-/// lost, and would be waited for until its deadline. Milliseconds from `since` until the first is acknowledged.
+/// Starts a write every few milliseconds without waiting for earlier ones, because a write sent to the dead leader may
+/// hang until its deadline. Returns the milliseconds from `since` to the first acknowledgement.
 async fn first_written<Doing>(since: Instant, write: impl Fn(u64) -> Doing) -> Result<f64>
 where
     Doing: Future<Output = Result<()>> + Send + 'static,
@@ -142,15 +142,15 @@ where
     Err(HarnessError::new(format!("no write after the leader's death: {last}")))
 }
 
-/// Somebody who encrypts at one node, again and again.
+/// Encrypts at one node in a loop, and records when the responses arrive.
 struct Watch {
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<Result<Vec<Instant>>>>,
 }
 
 impl Watch {
-    /// Comes back when all have been answered once: a node at which nobody has read yet has nothing of which it could say
-    /// how old it is.
+    /// Returns once every worker has had one response. A node that has not served a read yet cannot tell how stale its
+    /// state is.
     async fn begin(line: &Line, read: ReadOptions) -> Result<Watch> {
         let stop = Arc::new(AtomicBool::new(false));
         let (first, mut firsts) = channel(IN_FLIGHT);
@@ -166,8 +166,7 @@ impl Watch {
         Ok(Watch { workers, stop })
     }
 
-    /// The longest time that passed at one node without an answer, in milliseconds, since `killed`, of all nodes that were
-    /// watched.
+    /// Stops the probes. Returns the longest gap between responses at any one node since `killed`, in milliseconds.
     async fn longest(watches: Vec<Watch>, killed: Instant) -> Result<f64> {
         let mut gaps = Vec::new();
         for watch in watches {
@@ -189,8 +188,8 @@ impl Watch {
     }
 }
 
-/// When encryptions came back, until one that was asked after the end came back too: a gap that nothing closes would not be
-/// seen.
+/// Returns the times of all successful encryptions. After `stop` it continues until one more succeeds, because a gap
+/// that is still open would not be measured.
 async fn answered(line: Line, read: ReadOptions, first: Sender<()>, stop: Arc<AtomicBool>) -> Result<Vec<Instant>> {
     let (mut answered, began) = (Vec::new(), Instant::now());
     while began.elapsed() < WRITTEN_WITHIN {

@@ -1,4 +1,5 @@
-//! `claviger encrypt` of a large file, in turns with `cp`. Both sync their output, and read their input from the page cache.
+//! Measures `claviger encrypt` of a large file against `cp`. Both sync their output, and read their input from the page
+//! cache.
 
 use super::Plan;
 use super::bulk::{CHUNK_BYTES, alone};

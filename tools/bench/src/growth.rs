@@ -1,5 +1,5 @@
-//! What many keys cost: memory for each, the time from unsealing to the first answer, that which another root key takes, and
-//! whether calls become slower.
+//! Measures the cost of many keys: memory per key, time from unsealing to the first response, time to rotate the root
+//! key, and whether calls slow down.
 
 use super::meter::cpu_us;
 use super::table::Results;
@@ -18,15 +18,15 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Creations under way while keys are made.
+/// Key creations in flight.
 const MAKERS: u64 = 256;
-/// Encryptions under way.
+/// Encryptions in flight.
 const IN_FLIGHT: usize = 16;
 
 /// Longest that a node may take to store the first use of all keys.
 const STORED_WITHIN: Duration = Duration::from_secs(600);
 
-/// One node keeps the first number of keys. Another grows step by step, and is measured in turns with it.
+/// One node stays at the first key count. Another grows step by step, and the two are measured alternately.
 pub async fn keys(plan: &Plan, results: &mut Results) -> Result<()> {
     let (&few, steps) = plan.keys.split_first().about("no numbers of keys")?;
     let (mut small, mut large) = (one_node(plan, "few").await?, one_node(plan, "growth").await?);
@@ -95,12 +95,12 @@ fn request(key: u64) -> v1::EncryptRequest {
     v1::EncryptRequest { name: name(key), plaintext: vec![7; 32].into(), ..Default::default() }
 }
 
-/// The key of that number.
+/// The name of key number `n`.
 pub(super) fn name(n: u64) -> String {
     format!("tenants/default/keys/g{n}")
 }
 
-/// Makes the keys of these numbers.
+/// Creates the keys with the numbers `from..to`.
 pub(super) async fn make(cluster: &Cluster, from: u64, to: u64) -> Result<()> {
     let client = Arc::new(client(cluster, &cluster.administrator)?);
     let makers: Vec<_> = (0..MAKERS)
@@ -128,13 +128,13 @@ async fn at_random(cluster: &Cluster, plan: &Plan, keys: u64, name: &str) -> Res
     }))
 }
 
-/// Opens a node, and asks it until it answers: milliseconds from when the last share was offered.
+/// Opens a node, and calls it until it answers. Returns the milliseconds since the last share was offered.
 pub(super) async fn opened_ms(cluster: &Cluster, node: u64) -> Result<f64> {
     let mut began = Instant::now();
     for custodian in &cluster.custodians[..THRESHOLD] {
         began = Instant::now();
         let ran = custodian.offer(cluster.node(node)?.address(), &cluster.share(custodian))?;
-        (ran.code == 0).then_some(()).about(format!("{} offers a share: {}", custodian.name, ran.stderr))?;
+        (ran.code == 0).then_some(()).about(format!("{} could not offer a share: {}", custodian.name, ran.stderr))?;
     }
     while began.elapsed() < SETTLED_WITHIN {
         if encrypt(cluster, node, &name(0), b"first").await.is_ok() {

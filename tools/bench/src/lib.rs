@@ -1,5 +1,6 @@
-//! `make bench`: what operations cost, against a ceiling or a peer in the same run. Ratios are what counts: every pair is
-//! measured in turns, five times, and the medians are compared. Beside each rate stands the servers' own processor time.
+//! `make bench`: measures what operations cost, against a baseline or against etcd in the same run. The ratios are what
+//! counts: the cases of a pair alternate five times, and their medians are compared. Each rate comes with the servers'
+//! CPU time.
 
 pub mod algorithms;
 pub mod bulk;
@@ -52,7 +53,7 @@ pub enum Part {
     Regions,
 }
 
-/// How much is measured.
+/// What to measure, and for how long.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// How often each case is measured; the medians count.
@@ -61,21 +62,22 @@ pub struct Plan {
     pub calls_last: Duration,
     /// How long one measurement of durable writes lasts.
     pub writes_last: Duration,
-    /// Leaders that are killed on either side.
+    /// How many leaders are killed, of ours and of etcd's each.
     pub kills: usize,
-    /// How many keys there are at each look, in rising order; the first is what the others are compared with.
+    /// The key counts to measure at, ascending. The others are compared with the first.
     pub keys: Vec<u64>,
     /// What is measured.
     pub parts: Vec<Part>,
-    /// Cases whose names hold this; all of them hold nothing.
+    /// Only cases whose name contains this text run. Empty selects all.
     pub named: String,
-    /// Threads of every server process, ours and etcd's: three nodes and their callers share one machine. 0 leaves it to them.
+    /// Threads of each server process, ours and etcd's, because three nodes and their callers share one machine. 0 uses
+    /// their defaults.
     pub threads: usize,
 }
 
-/// One thing that is measured, under a name of its own.
+/// One named measurement.
 pub struct Case {
-    /// As it stands in the table and in `bench.json`.
+    /// Its name in the table and in `bench.json`.
     pub name: String,
     run: Run,
 }
@@ -84,7 +86,7 @@ type Running = Pin<Box<dyn Future<Output = Result<Sample>>>>;
 type Run = Box<dyn Fn() -> Running>;
 
 impl Case {
-    /// A case that is run again and again.
+    /// A case that calls `run` once per round.
     pub fn new<Fut>(name: impl Into<String>, run: impl Fn() -> Fut + 'static) -> Case
     where
         Fut: Future<Output = Result<Sample>> + 'static,
@@ -93,7 +95,7 @@ impl Case {
     }
 }
 
-/// Measures all cases that are planned in turns, and tells their medians.
+/// Runs the selected cases alternately for `plan.rounds` rounds, and adds their medians to `results`.
 pub async fn in_turns(plan: &Plan, mut cases: Vec<Case>, results: &mut Results) -> Result<()> {
     cases.retain(|case| case.name.contains(&plan.named));
     let mut samples: BTreeMap<&str, Vec<Sample>> = BTreeMap::new();
@@ -108,33 +110,33 @@ pub async fn in_turns(plan: &Plan, mut cases: Vec<Case>, results: &mut Results) 
     Ok(())
 }
 
-/// Everything that is planned.
+/// Runs all parts of the plan.
 pub async fn run(plan: &Plan, results: &mut Results) -> Result<()> {
     let has = |part| plan.parts.contains(&part);
     if plan.parts.iter().any(|part| !matches!(part, Part::Protocols | Part::Growth | Part::Regions)) {
         let mut cluster = with_ceiling(plan.threads).await?;
         calls::create_key(&cluster).await?;
         if has(Part::Calls) {
-            say(format_args!("bench: calls, in turns with empty ones"));
+            say(format_args!("bench: calls, against empty calls"));
             in_turns(plan, calls::cases(&cluster, plan.calls_last).await?, results).await?;
         }
         if has(Part::Bulk) {
-            say(format_args!("bench: long messages and files, in turns with the cipher alone"));
+            say(format_args!("bench: long messages and files, against the cipher alone"));
             in_turns(plan, bulk::cases(&cluster, plan.calls_last).await?, results).await?;
             bulk::speeds(results);
         }
         if has(Part::Algorithms) {
-            say(format_args!("bench: other algorithms, in turns with the library alone"));
+            say(format_args!("bench: other algorithms, against the library alone"));
             in_turns(plan, algorithms::cases(&cluster, plan.calls_last / 2).await?, results).await?;
         }
         if has(Part::File) {
-            say(format_args!("bench: a large file, in turns with cp"));
+            say(format_args!("bench: a large file, against cp"));
             file::against_cp(plan, &cluster, results)?;
         }
         against_etcd(plan, &mut cluster, results).await?;
     }
     if has(Part::Protocols) {
-        say(format_args!("bench: other protocols, in turns with gRPC"));
+        say(format_args!("bench: other protocols, against gRPC"));
         protocols::against_grpc(plan, results).await?;
     }
     if has(Part::Growth) {
@@ -148,7 +150,7 @@ pub async fn run(plan: &Plan, results: &mut Results) -> Result<()> {
     Ok(())
 }
 
-/// Three open nodes that serve the ceiling beside their own services.
+/// Starts three open nodes that serve the baseline beside their own services.
 async fn with_ceiling(threads: usize) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(3, "bench")?;
     for node in &mut cluster.nodes {
@@ -176,21 +178,23 @@ async fn against_etcd(plan: &Plan, cluster: &mut Cluster, results: &mut Results)
         if std::env::var("CI").is_ok_and(|word| word == "true") {
             return Err(HarnessError::new("CI=true, and there is no etcd on the path"));
         }
-        say(format_args!("bench: there is no etcd on the path: writes and failovers are compared with nothing"));
+        say(format_args!(
+            "bench: there is no etcd on the path: writes and failovers are measured without a comparison"
+        ));
     }
     if has(Part::Writes) {
-        say(format_args!("bench: durable writes, in turns with etcd's"));
+        say(format_args!("bench: durable writes, against etcd's"));
         let cases = writes::cases(cluster, etcd.as_ref(), plan.writes_last).await?;
         in_turns(plan, cases, results).await?;
     }
     if has(Part::Failover) {
-        say(format_args!("bench: leaders killed"));
+        say(format_args!("bench: failover after killing the leader"));
         failover::kill_leaders(plan.kills, cluster, etcd.as_mut(), results).await?;
     }
     Ok(())
 }
 
-/// What is aimed at: ratios of what was measured, as far as it was.
+/// Adds the target ratios for which both sides were measured.
 pub fn compare(results: &mut Results) {
     let cpu = |name: &str| results.sample(name).map(|sample| sample.cpu_us);
     let rate = |name: &str| results.sample(name).map(|sample| sample.rate);

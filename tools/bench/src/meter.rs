@@ -1,5 +1,5 @@
-//! What is measured: rate, percentiles of latency, and the servers' own processor time for each operation. Wall time on
-//! shared processors says little; processor time says what an operation costs.
+//! Measures rate, latency percentiles, and the servers' CPU time per operation. On shared processors wall time says
+//! little; CPU time shows what an operation costs.
 
 use claviger_harness::error::{About, HarnessError, Result};
 use serde::Serialize;
@@ -15,17 +15,17 @@ const TICK_US: u64 = 10_000;
 pub struct Sample {
     /// Operations a second.
     pub rate: f64,
-    /// Half of all operations took no longer, in microseconds.
+    /// Median latency, in microseconds.
     pub p50_us: f64,
-    /// 99 of 100 took no longer, in microseconds.
+    /// 99th percentile of latency, in microseconds.
     pub p99_us: f64,
     /// Processor time of all servers for one operation, in microseconds.
     pub cpu_us: f64,
-    /// That of the server that was asked.
+    /// The same for the server that received the calls.
     pub target_cpu_us: f64,
 }
 
-/// The processes whose time counts: the first is the one that is asked.
+/// The processes whose CPU time is counted. The first one receives the calls.
 #[derive(Clone, Debug)]
 pub struct Servers(pub Vec<u32>);
 
@@ -35,7 +35,7 @@ impl Servers {
         self.0.iter().map(|pid| cpu_us(*pid)).collect()
     }
 
-    /// What each has spent since then.
+    /// The CPU time that each has used since `before`, in microseconds.
     pub fn spent_since(&self, before: &[u64]) -> Result<Vec<u64>> {
         Ok(self.spent()?.iter().zip(before).map(|(after, before)| after.saturating_sub(*before)).collect())
     }
@@ -44,13 +44,13 @@ impl Servers {
 /// Processor time of a process and its threads so far (proc(5), fields 14 and 15 of `stat`).
 pub fn cpu_us(pid: u32) -> Result<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).about("processor time")?;
-    // The name of the program may hold anything, so what follows its last bracket is what counts.
+    // The program's name may contain anything, so parse from its last bracket on.
     let fields: Vec<&str> = stat.rsplit_once(')').about("processor time")?.1.split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).about("processor time");
     Ok((ticks(11)? + ticks(12)?) * TICK_US)
 }
 
-/// Keeps `in_flight` operations going for a while. Each is made by `begin`, which is given the worker's number.
+/// Keeps `in_flight` operations running for `duration`. `begin` starts each one, and gets the worker's number.
 pub async fn measure<Op, Doing>(servers: &Servers, in_flight: usize, lasts: Duration, begin: Op) -> Result<Sample>
 where
     Op: Fn(usize, u64) -> Doing + Send + Sync + 'static,
@@ -78,7 +78,7 @@ where
     Ok(sample(latencies, started.elapsed(), &servers.spent_since(&before)?))
 }
 
-/// Of operations with these latencies, all within `lasted`, that took the servers so many microseconds.
+/// Summarizes operations that had these latencies, ran within `elapsed`, and cost the servers `spent_us` of CPU time.
 pub fn sample(mut latencies: Vec<Duration>, lasted: Duration, spent_us: &[u64]) -> Sample {
     latencies.sort_unstable();
     let count = latencies.len().max(1);
@@ -94,8 +94,8 @@ pub fn sample(mut latencies: Vec<Duration>, lasted: Duration, spent_us: &[u64]) 
     }
 }
 
-/// Keeps `in_flight` items on one stream for a while: each answer makes room for the next ask, and what is under way at the
-/// end is waited for. `send` is given the number of the item, from 0, and `next` answers that of the item that came.
+/// Keeps `in_flight` items on one stream for `duration`: each response makes room for the next request, and the last
+/// responses are awaited. `send` gets an item's number, from 0. `next` returns the number of the next item answered.
 pub async fn flow(
     servers: &Servers,
     in_flight: usize,
@@ -111,7 +111,7 @@ pub async fn flow(
     }
     while latencies.len() < asked.len() {
         let at = usize::try_from(next().await?).about("no number of an item")?;
-        latencies.push(asked.get(at).about("an answer to nothing")?.elapsed());
+        latencies.push(asked.get(at).about("a response without a request")?.elapsed());
         if started.elapsed() < lasts {
             asked.push(Instant::now());
             send(asked.len() as u64 - 1)?;
@@ -120,7 +120,7 @@ pub async fn flow(
     Ok(sample(latencies, started.elapsed(), &servers.spent_since(&before)?))
 }
 
-/// Of several measurements of one thing: each figure's own median.
+/// Combines several measurements of one case, taking the median of each field separately.
 pub fn median(samples: &[Sample]) -> Sample {
     let middle = |take: fn(&Sample) -> f64| {
         let mut all: Vec<f64> = samples.iter().map(take).collect();

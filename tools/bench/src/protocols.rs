@@ -1,5 +1,5 @@
-//! An encryption of 32 bytes through each protocol, in turns with our own gRPC, at the leader of three nodes. KMIP and HTTP/1.1 need a
-//! connection for each call under way.
+//! Measures an encryption of 32 bytes through each protocol against our own gRPC, at the leader of three nodes. KMIP
+//! and HTTP/1.1 need one connection per call in flight.
 
 use super::calls::{self, KEY};
 use super::meter::measure;
@@ -107,7 +107,7 @@ async fn start_plugin(cluster: &Cluster, node: u64) -> Result<(Process, Channel)
     Ok((plugin, Endpoint::from_shared(format!("unix://{}", socket.display())).about("the socket")?.connect_lazy()))
 }
 
-/// Sends the same bytes again and again. Each answer comes in one TLS record.
+/// A case that repeats the same request bytes. Each response arrives in one TLS record.
 async fn raw_case(
     cluster: &Cluster,
     target: &Target,

@@ -1,5 +1,5 @@
-//! A second region, at several distances: how far its nodes are behind, how fast one of them catches up, for how long a switch
-//! stops writes, and what far nodes cost the writes of the first region.
+//! Measures a second region at several latencies: the lag of its nodes, how fast one catches up, how long a switch
+//! pauses writes, and what remote nodes cost the writes of the first region.
 
 use super::meter::{Servers, sample};
 use super::table::Results;
@@ -17,36 +17,37 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-/// Round trips between the regions, in milliseconds, each with the name of its lag as a part of what is allowed.
+/// Round-trip times between the regions, in milliseconds, each with the name of its ratio of measured to allowed lag.
 const ROUND_TRIPS_MS: [(u64, &str); 3] =
     [(0, "lag_vs_allowed_at_0_ms"), (20, "lag_vs_allowed_at_20_ms"), (80, "lag_vs_allowed_at_80_ms")];
-/// The round trip at which a node catches up, in milliseconds.
+/// The round-trip time at which catching up is measured, in milliseconds.
 const CATCH_UP_MS: u64 = 20;
-/// What a far node may be behind, beside a round trip, in milliseconds.
+/// The lag allowed for a remote node on top of one round trip, in milliseconds.
 const LAG_MS: u64 = 250;
-/// How long the lag is looked at, while a new key is made each millisecond, as far as the machine can.
+/// How long the lag is sampled, while one key is created per millisecond if the machine can keep up.
 const STEADY: Duration = Duration::from_secs(10);
-/// Between two looks at it, which cost the nodes processor time.
+/// Time between two samples of the lag. Each costs the nodes CPU time.
 const LAG_EVERY: Duration = Duration::from_millis(25);
-/// New keys under way, at most.
+/// Key creations in flight, at most.
 const UNDER_WAY_MAX: usize = 256;
-/// The far node whose lag is looked at, and which is away for a while.
+/// The remote node whose lag is measured, and which is stopped for a while.
 const FAR: u64 = 4;
-/// How long it is away while keys are made as fast as they can be.
+/// How long it is down while keys are created at full speed.
 const AWAY: Duration = Duration::from_secs(6);
 /// Longest that it may take to catch up.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(120);
-/// Creations under way, where they show latency and rate.
+/// Key creations in flight, for measuring latency and rate.
 const IN_FLIGHT: [usize; 2] = [1, 64];
 
-/// Everything about far nodes.
+/// Runs all measurements with remote nodes.
 pub async fn far_nodes(plan: &Plan, results: &mut Results) -> Result<()> {
     let environment = vec![("CLAVIGERD_LIMITS_THREADS".to_owned(), plan.threads.to_string())];
     let (mut cluster, mut regions) = Regions::start("bench-regions", environment.clone()).await?;
-    // The lag with one far node: all nodes run on this machine, and more of them would wait for its processors, not for each other.
+    // Measure the lag with only one remote node. All nodes run on this machine, so more of them would wait for its
+    // processors rather than for each other.
     regions.join(&mut cluster, Region::Second, &[FAR]).await?;
     for (round_trip_ms, ratio) in ROUND_TRIPS_MS {
-        say(format_args!("bench: a far node, {round_trip_ms} ms away"));
+        say(format_args!("bench: a remote node, {round_trip_ms} ms away"));
         regions.distance.set_round_trip_ms(round_trip_ms);
         let lag_ms = steady_lag_ms(&cluster, round_trip_ms, results).await?;
         results.ratio(ratio, Some(lag_ms), Some((LAG_MS + round_trip_ms) as f64), 1.0, 2.0);
@@ -66,15 +67,15 @@ pub async fn far_nodes(plan: &Plan, results: &mut Results) -> Result<()> {
     near_writes(plan, &cluster, environment, results).await
 }
 
-/// How far a node is behind while keys are made at a steady rate, 99 of 100 times.
+/// The 99th percentile of the remote node's lag while keys are created at a steady rate.
 async fn steady_lag_ms(cluster: &Cluster, round_trip_ms: u64, results: &mut Results) -> Result<f64> {
     let (leader, term) = cluster.leader(None).await?;
     let channel = cluster.line(leader, &cluster.administrator).await?.channel();
     let (writing, began) = (tokio::spawn(write_steadily(channel, round_trip_ms)), Instant::now());
     let mut seen = Vec::new();
     while !writing.is_finished() {
-        // Only the leader is asked: each answer costs the nodes processor time. A new one does not know yet what the node has, and counts from its
-        // own start.
+        // Query only the leader, because each query costs CPU time. A new leader does not know the node's progress yet,
+        // and counts the lag from its own start.
         let lag = lag_at(cluster, leader, "seconds").map(Duration::from_secs_f64);
         seen.extend(lag.filter(|lag| *lag <= began.elapsed()));
         tokio::time::sleep(LAG_EVERY).await;
@@ -88,7 +89,7 @@ async fn steady_lag_ms(cluster: &Cluster, round_trip_ms: u64, results: &mut Resu
     Ok(lag_ms)
 }
 
-/// By the leader's metrics: in `seconds`, or in `entries` of the log. None while no node leads.
+/// The remote node's lag by the leader's metrics, in `seconds` or in log `entries`. `None` while there is no leader.
 fn lag(cluster: &Cluster, unit: &str) -> Option<f64> {
     cluster.nodes.iter().find_map(|node| lag_at(cluster, node.id(), unit))
 }
@@ -98,7 +99,7 @@ fn lag_at(cluster: &Cluster, node: u64, unit: &str) -> Option<f64> {
     metric(cluster, node, &format!("claviger_raft_peer_lag_{unit}{{peer=\"{FAR}\"}}")).ok().flatten()
 }
 
-/// Begins a creation each millisecond. Answers how many came about in a second.
+/// Starts one key creation per millisecond. Returns the achieved rate per second.
 async fn write_steadily(channel: Channel, round_trip_ms: u64) -> Result<f64> {
     let (mut under_way, mut next, began) =
         (JoinSet::new(), tokio::time::interval(Duration::from_millis(1)), Instant::now());
@@ -121,12 +122,12 @@ async fn write_steadily(channel: Channel, round_trip_ms: u64) -> Result<f64> {
     Ok(f64::from(number) / began.elapsed().as_secs_f64())
 }
 
-/// Waits for one of them.
+/// Waits for one creation to finish.
 async fn created(under_way: &mut JoinSet<Result<()>>) -> Result<()> {
     under_way.join_next().await.about("no creation is under way")?.about("a creation")?
 }
 
-/// A far node is away while keys are made as fast as they can be. When it is back, none are made, and it catches up.
+/// A remote node is down while keys are created at full speed. Then the writes stop, and it catches up.
 async fn catch_up(cluster: &mut Cluster, results: &mut Results) -> Result<()> {
     let (leader, _) = cluster.leader(None).await?;
     let channel = cluster.line(leader, &cluster.administrator).await?.channel();
@@ -142,7 +143,7 @@ async fn catch_up(cluster: &mut Cluster, results: &mut Results) -> Result<()> {
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    // One entry of the log may hold many keys. What came before the node answered is not counted.
+    // One log entry may hold many keys. Entries that the node received before it answered are not counted.
     let keys = made.rate * AWAY.as_secs_f64() * behind / missed.max(1.0);
     let caught_up = keys / began.elapsed().as_secs_f64();
     results.figure(format!("{CATCH_UP_MS} ms away: new keys while a far node is off"), made.rate, "a second");
@@ -151,7 +152,7 @@ async fn catch_up(cluster: &mut Cluster, results: &mut Results) -> Result<()> {
     cluster.open().await
 }
 
-/// The votes move there and back. The longer one of both pauses of writes, in milliseconds.
+/// Moves the votes to the second region and back. Returns the longer of the two write pauses, in milliseconds.
 async fn switches(cluster: &Cluster, round_trip_ms: u64, results: &mut Results) -> Result<f64> {
     let (creator, name) = (client(cluster, &cluster.administrator)?, format!("switch-{round_trip_ms}"));
     let journal = cluster.folder.join(format!("logs/{name}.jsonl"));
@@ -164,8 +165,8 @@ async fn switches(cluster: &Cluster, round_trip_ms: u64, results: &mut Results) 
     Ok(there_ms.max(back_ms))
 }
 
-/// Writes at the leader, in turns with those of a cluster that has no far nodes. What they cost is the leader's processor time: the far
-/// nodes run on the same machine, and delay every write there by theirs.
+/// Measures writes at the leader against a cluster without remote nodes. It compares the leader's CPU time, because the
+/// remote nodes run on the same machine and their CPU use delays every write.
 async fn near_writes(
     plan: &Plan,
     with_far: &Cluster,

@@ -1,5 +1,5 @@
-//! A snapshot with many keys is given to a new node: from the command to the first decryption. The custodians' commands are
-//! part of it, the time that people take is not.
+//! Measures the restore of a snapshot with many keys on a new node, from the command to the first decryption. It
+//! includes the custodians' commands, but not the time that people take.
 
 use super::Plan;
 use super::growth::{make, name, opened_ms};
@@ -15,7 +15,7 @@ use std::time::Instant;
 /// The new node.
 const NEW: u64 = 9;
 
-/// Makes as many keys as are looked at elsewhere at most, and restores them.
+/// Creates the largest number of keys in the plan, and restores them.
 pub async fn keys(plan: &Plan, results: &mut Results) -> Result<()> {
     let keys = plan.keys.iter().copied().max().filter(|keys| *keys > 0).about("no number of keys is given")?;
     say(format_args!("bench: a restore of {keys} keys"));

@@ -1,4 +1,4 @@
-//! What was measured, as a table for people and as JSON for programs.
+//! The results, as a table for people and as JSON for programs.
 
 use super::failover::ELECTIONS;
 use super::meter::Sample;
@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use std::fmt;
 use std::path::Path;
 
-/// A ratio with what is aimed at, and what must not be missed.
+/// A ratio with its target (`aim`), and the limit that it must not miss (`floor`).
 struct Ratio {
     name: &'static str,
     value: f64,
@@ -39,7 +39,8 @@ impl Results {
         self.samples.iter().find(|(other, _)| other == name).map(|(_, sample)| sample)
     }
 
-    /// Adds a ratio of two figures, where both are there. A floor above the aim is one that smaller is better than.
+    /// Adds the ratio `numerator / denominator`, if both were measured. A floor above the aim means that smaller is
+    /// better.
     pub fn ratio(&mut self, name: &'static str, of: Option<f64>, to: Option<f64>, aim: f64, floor: f64) {
         if let (Some(of), Some(to)) = (of, to)
             && to > 0.0
@@ -72,7 +73,7 @@ impl Results {
     }
 }
 
-/// What the figures depend on beside the code.
+/// The conditions that the results depend on, other than the code.
 fn setting() -> Value {
     json!({
         "processors": std::thread::available_parallelism().map_or(0, usize::from),
@@ -88,7 +89,7 @@ impl Ratio {
 
     fn verdict(&self) -> &'static str {
         match (self.holds(self.aim), self.holds(self.floor)) {
-            (true, _) => "as aimed at",
+            (true, _) => "meets the aim",
             (false, true) => "above the floor",
             (false, false) => "BELOW THE FLOOR",
         }
@@ -97,7 +98,7 @@ impl Ratio {
 
 impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:<58} {:>9} {:>9} {:>9} {:>9} {:>9}", "", "a second", "p50 us", "p99 us", "CPU us", "asked's")?;
+        writeln!(f, "{:<58} {:>9} {:>9} {:>9} {:>9} {:>9}", "", "ops/s", "p50 us", "p99 us", "CPU us", "of target")?;
         for (name, s) in &self.samples {
             writeln!(
                 f,

@@ -1,4 +1,4 @@
-//! What a case asks: one connection, the processes whose time counts, and for how long.
+//! The target of a case: one connection, the processes whose CPU time is counted, and the duration.
 
 use super::Case;
 use super::meter::{Servers, measure};
@@ -9,25 +9,25 @@ use std::future::Future;
 use std::time::Duration;
 use tonic::transport::Channel;
 
-/// A node, or a peer's, that is asked for a while.
+/// A node, of ours or of etcd, that receives the calls of a measurement.
 #[derive(Clone)]
 pub struct Target {
-    /// The connection: one for all operations under way.
+    /// The connection that all operations share.
     pub channel: Channel,
-    /// All processes that work for an answer; the first is the one that is asked.
+    /// All processes that work on a call. The first one receives it.
     pub servers: Servers,
     /// How long one measurement lasts.
     pub lasts: Duration,
 }
 
 impl Target {
-    /// One node of a cluster, asked by somebody.
+    /// Connects to one node of a cluster as `who`.
     pub async fn node(cluster: &Cluster, id: u64, who: &Credentials, lasts: Duration) -> Result<Target> {
         Ok(Target { channel: cluster.line(id, who).await?.channel(), servers: servers(cluster, id), lasts })
     }
 
-    /// A case that keeps as many operations under way. Each is made by `begin`, which is given the connection and a number
-    /// that grows from one operation to the next of one worker.
+    /// A case that keeps `in_flight` operations running. `begin` starts each one, and gets the connection and the
+    /// worker's count of operations so far.
     pub fn case<Doing>(
         &self,
         name: impl Into<String>,
@@ -45,7 +45,7 @@ impl Target {
     }
 }
 
-/// The processes of a cluster, that of one node first.
+/// The process ids of a cluster, with that of node `first` at the front.
 pub fn servers(cluster: &Cluster, first: u64) -> Servers {
     let mut nodes: Vec<_> = cluster.nodes.iter().filter_map(|node| Some((node.id(), node.pid()?))).collect();
     nodes.sort_by_key(|(id, _)| (*id != first, *id));

@@ -1,5 +1,5 @@
-//! Durable writes, in turns with etcd's: three nodes on both sides, mutual TLS on both, each syncing as it does by default,
-//! on the same disk, each asked at its leader.
+//! Measures durable writes against etcd's. Both have three nodes, mutual TLS and default syncing, use the same disk,
+//! and are called at their leader.
 
 use super::etcd::{self, Etcd};
 use super::meter::Servers;
@@ -12,12 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Writes under way.
+/// Writes in flight.
 const IN_FLIGHT: [usize; 4] = [1, 16, 64, 256];
-/// Bytes of a value of etcd's: about what a new key leaves in the state, its record with material and the outcome.
+/// Size of an etcd value: about what a new key adds to our state, namely its record, its material and the request's
+/// outcome.
 const VALUE_BYTES: usize = 1_024;
 
-/// Key creations, and puts where there is an etcd.
+/// Key creations, and puts if etcd is available.
 pub async fn cases(cluster: &Cluster, peer: Option<&Etcd>, lasts: Duration) -> Result<Vec<Case>> {
     let (leader, _) = cluster.leader(None).await?;
     let ours = Target::node(cluster, leader, &cluster.administrator, lasts).await?;
@@ -39,7 +40,7 @@ async fn etcd_leader(etcd: &Etcd, lasts: Duration) -> Result<Target> {
     Ok(Target { channel: etcd.channel(leader).await?, servers: Servers(pids), lasts })
 }
 
-/// Creates one key after the other, whose names begin with `prefix`.
+/// A case that creates keys whose names begin with `prefix`.
 pub(super) fn creations(name: &str, prefix: &str, in_flight: usize, target: &Target) -> Case {
     let (number, prefix) = (Arc::new(AtomicU64::new(0)), prefix.to_owned());
     target.case(name, in_flight, move |channel, _| {

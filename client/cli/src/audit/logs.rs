@@ -68,7 +68,7 @@ impl Logs {
         first.records.pop_front()
     }
 
-    /// The first record that was found at each node. Call this before [`Logs::next`].
+    /// The first record that was found at each node. Call this before [`MergedLogs::next_record`].
     pub fn first_records(&self) -> Vec<v1::AuditPage> {
         self.logs.iter().filter_map(|log| log.records.front().cloned()).collect()
     }
@@ -102,7 +102,8 @@ impl Logs {
         if !silent.is_empty() {
             missing.push(format!("records of {} are missing", numbered(silent.into_iter())));
         }
-        // A silent address cannot say whose it is. But if every member has answered at another one, it hides no member's records.
+        // An address that does not answer cannot be mapped to a node. If every member has answered at another address,
+        // no records are missing.
         if !missing.is_empty() {
             missing.extend(failed.iter().map(|(log, failure)| format!("{}: {}", log.endpoint, failure.message)));
         }

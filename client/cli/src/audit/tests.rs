@@ -66,7 +66,7 @@ fn only_pages_that_a_head_covers_are_called_good() {
     let part = told(&[&signed, &after[..after.len() - 1]]).map_err(|e| panic!("{e}")).unwrap();
     assert!(part.text.contains("not covered: records 4 to 4:"), "{}", part.text);
     assert_eq!((part.json["pages"].as_u64(), part.json["covered"].as_u64()), (Some(4), Some(3)));
-    assert_eq!(part.json["torn"], true, "a torn tail is told, and is no tampering");
+    assert_eq!(part.json["torn"], true, "a torn tail is reported, but not as tampering");
 }
 
 #[test]
@@ -113,10 +113,13 @@ fn refuses_an_audit_log_that_misses_more_than_its_node_has_removed() {
     let three = with_removal(true);
     let good = told(&[&two, &three]).map_err(|e| panic!("{e}")).unwrap();
     assert!(good.text.contains("the node removed records 1 to 2:"), "{}", good.text);
-    assert!(told(&[&one, &two, &three]).is_ok(), "a crash came between saying so and doing it");
+    assert!(
+        told(&[&one, &two, &three]).is_ok(),
+        "the node crashed after recording the removal and before removing the file"
+    );
     assert!(told(&[&three]).err().unwrap().starts_with("records 3 to 4 are missing"));
     assert!(
         told(&[&two, &with_removal(false)]).err().unwrap().starts_with("records 1 to 2 are missing"),
-        "anyone could say so"
+        "anyone could forge an unsigned removal"
     );
 }

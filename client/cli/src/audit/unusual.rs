@@ -100,7 +100,7 @@ pub async fn run(ask: &Unusual, settings: &Settings, out: &Out) -> Result<Report
     uncovered.check().map(|()| Report { exit: if shown > 0 { EXIT_UNUSUAL } else { 0 }, ..Report::silent() })
 }
 
-/// The time from which on records are needed, for findings from `from` on.
+/// The time of the oldest record that is needed to compute findings from `from` on.
 pub fn history_begins(from: UnixMs) -> UnixMs {
     start_of((hour_of(from) / 24).saturating_sub(HISTORY_DAYS) * 24)
 }

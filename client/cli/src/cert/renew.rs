@@ -74,7 +74,7 @@ pub fn run(ask: &Renew) -> Result<Report, Failure> {
     let owner = owner(file, &facts)?;
     let mut lifetime_s =
         (facts.not_after.0.saturating_sub(facts.not_before.0) / 1_000).saturating_sub(SKEW_S).max(SKEW_S);
-    // A certificate that was cut short by the end of its authority must not pass that lifetime on.
+    // If the expiry of its authority shortened the old certificate, the new one must not inherit that short lifetime.
     if old.validity().not_after.timestamp() == signer_ends {
         lifetime_s = lifetime_s.max(usual_seconds(owner.kind));
     }
@@ -115,8 +115,8 @@ fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
     X509Certificate::from_der(der).ok().map(|(_, certificate)| certificate)
 }
 
-/// If `authority` has signed the certificate: when it ends, in seconds since 1970. It is a folder with `ca.crt`, or a file with one
-/// certificate or more.
+/// Returns the authority's expiry time, in seconds since 1970, if it signed `certificate`. `authority` is a folder with
+/// `ca.crt`, or a file with one or more certificates.
 fn signed_by(authority: &Path, certificate: &X509Certificate<'_>) -> Result<Option<i64>, Failure> {
     let file = if authority.is_dir() { authority.join("ca.crt") } else { authority.to_owned() };
     let text = files::text(&file, PEM_BYTES_MAX)?;
@@ -132,7 +132,7 @@ fn owner(file: &Path, facts: &Facts) -> Result<Identity, Failure> {
     uri.parse().map_err(|bad| at(file, format!("its URI: {bad}")))
 }
 
-/// Leaves out attributes that are not text; [`names`] then differ.
+/// Leaves out attributes that are not text; [`sorted_names`] of the old and the new certificate then differ.
 fn subject(certificate: &X509Certificate<'_>) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
     for attribute in certificate.subject().iter_attributes() {

@@ -45,7 +45,8 @@ fn signers(caption: &str, signed: &[v1::Signer], missing: &[String]) -> Markup {
 async fn resharing(client: &Client) -> Result<Markup, Failure> {
     let resharing = match client.resharing().await {
         Err(Error::Refused { reason, .. }) if reason == "no_ceremony" => {
-            // A node says the same to callers without a role. This call refuses them instead.
+            // A node also answers `no_ceremony` to callers without a role. This call gives them a permission error
+            // instead.
             client.slots().await?;
             return Ok(
                 html! { p { "No new shares are on their way." } (commands(&[("Deal some", "claviger operator rekey --help".into())])) },

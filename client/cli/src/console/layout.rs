@@ -31,7 +31,7 @@ pub fn page(name: &str, title: &str, identity: &str, body: &Markup) -> String {
     html::document(&format!("{title} - Claviger"), POLICY, &page)
 }
 
-/// A page that tells nothing about the cluster.
+/// A page that reveals nothing about the cluster.
 pub fn refusal(sentence: &str) -> String {
     html::document("Claviger", POLICY, &html! { main { h1 { "Claviger" } p { (sentence) } } })
 }
@@ -50,7 +50,7 @@ pub fn section(title: Option<&str>, body: Result<Markup, Failure>) -> Markup {
     }
 }
 
-/// Sets the parts between backquotes as code.
+/// Renders the parts between backticks as code.
 fn with_code(text: &str) -> Markup {
     html! { @for (number, part) in text.split('`').enumerate() { @if number % 2 == 1 { code { (part) } } @else { (part) } } }
 }
@@ -77,7 +77,7 @@ pub fn row(texts: impl IntoIterator<Item = String>, command: impl Into<Option<St
     cells
 }
 
-/// Commands, each under what it is for.
+/// A list of commands, each under its purpose.
 pub fn commands(all: &[(&str, String)]) -> Markup {
     html! { dl { @for (purpose, line) in all { dt { (purpose) } dd { (html::command(line)) } } } }
 }

@@ -50,7 +50,7 @@ fn a_custodians_keys_are_private_and_read_back() {
         assert_eq!(
             fs::read(folder.path().join(format!("alice.custodian.old-{n}"))).unwrap(),
             before,
-            "what opens a share is never gone"
+            "the old private file is kept"
         );
     }
     assert!(keygen("spiffe://example.org/claviger/service/x".parse().unwrap(), folder.path(), false, None).is_err());

@@ -1,4 +1,4 @@
-//! Reads `--algorithm`, and proposes our names for those of other products.
+//! Parses `--algorithm`, and suggests our names for those of other products.
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue};
@@ -26,7 +26,8 @@ const SYNONYMS: [(&str, &str); 13] = [
     ("symmetric", "aes gcm"),
 ];
 
-/// Replaces clap's proposal, which goes by letters: for `ecdsa-p256` it is `ecdh_p256`, a key that cannot sign.
+/// Replaces clap's suggestion, which compares letters: for `ecdsa-p256` it suggests `ecdh_p256`, a key that cannot
+/// sign.
 #[derive(Clone)]
 struct AlgorithmParser;
 
@@ -66,7 +67,7 @@ impl TypedValueParser for AlgorithmParser {
     }
 }
 
-/// The names that share most words and numbers with `typed`. A number alone is no likeness.
+/// The names that share the most words and numbers with `typed`. A shared number alone does not count.
 fn similar(typed: &str) -> Vec<String> {
     let typed = typed.to_lowercase();
     let ours = |part| SYNONYMS.iter().find(|(theirs, _)| *theirs == part).map_or(part, |(_, ours)| *ours).split(' ');

@@ -1,4 +1,5 @@
-//! Reads private and public keys from files as people have them. An error says what the file is, and how to convert it.
+//! Reads private and public keys from files in the common formats. An error says what the file is, and how to convert
+//! it.
 
 use super::der::{self, Structure};
 use super::jwk::Jwk;
@@ -85,7 +86,7 @@ fn parse_private_key(content: &[u8], algorithm: Algorithm, may_be_bare: bool) ->
     })
 }
 
-/// For a private key that `algorithm` refuses because of `why`.
+/// Builds the error for a private key that `algorithm` refuses because of `cause`.
 fn explain_misfit(key: &SecretBytes, algorithm: Algorithm, why: &str) -> Failure {
     let name = |algorithm: &Algorithm| display::algorithm(*algorithm as i32);
     // HMAC would take the bytes of any short file.

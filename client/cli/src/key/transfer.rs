@@ -117,7 +117,7 @@ async fn wrap(client: &Client, wrapping_key: &str, key: &SecretBytes) -> Result<
 
 pub async fn export(ask: Export, settings: &Settings) -> Result<Report, Failure> {
     let (name, der) = (full(&ask.key, settings)?, read_recipient(&ask.to)?);
-    // Before the call, which uses the approvals up.
+    // Check the output file before the call, because the call consumes the approvals.
     files::refuse_existing(&[&ask.out], ask.force)?;
     drop(files::Part::create(&ask.out, Readers::Owner)?);
     let public_key = pem::encode(&pem::Pem::new("PUBLIC KEY", der)).replace('\r', "");

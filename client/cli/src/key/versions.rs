@@ -128,7 +128,7 @@ pub fn detailed(key: Option<v1::Key>, revision: u64) -> Result<Report, Failure> 
     Ok(report)
 }
 
-/// The answer to a change has no last use.
+/// Leaves out the column `last use`: the response to a change does not contain it.
 fn changed(key: Option<v1::Key>, revision: u64) -> Result<Report, Failure> {
     let text = key.as_ref().map(|key| version_table(key, &HEAD[..HEAD.len() - 1])).unwrap_or_default();
     Ok(Report { text, ..shown(key, revision)? })

@@ -49,7 +49,7 @@ pub(super) fn voters_left(status: &GetClusterStatusResponse, node: u64) -> Optio
     }
 }
 
-/// What the loss of one more node does to this many voters; None if it does no harm.
+/// A warning if there are fewer than three voters, or an even number of them.
 pub(super) fn few_voters(voters: usize) -> Option<String> {
     match voters {
         1 => Some("One node votes: if its disk fails, the cluster stops and keys may be lost".into()),

@@ -128,7 +128,7 @@ impl Switch<'_> {
     }
 }
 
-/// The line that follows if the votes were already as the command asks. `go` are the nodes after `--in-place-of`.
+/// The line that follows if the votes were already as the command asks. `demoted` are the nodes after `--in-place-of`.
 pub(super) fn unchanged(go: &[u64]) -> String {
     let hint = match go {
         [] => String::new(),

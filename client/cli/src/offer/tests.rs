@@ -34,7 +34,7 @@ fn founding(nonce: u8) -> SignedGenesis {
     SignedGenesis { genesis, countersignatures: vec![Countersignature { node: NodeId(1), signature }] }
 }
 
-/// The first link of the config chain.
+/// The first config of the config chain.
 fn first_link(founding: &SignedGenesis) -> SignedConfig {
     let nothing = Digest([0; 32]);
     let header = ClusterConfig {
@@ -56,7 +56,7 @@ fn first_link(founding: &SignedGenesis) -> SignedConfig {
     sign_header(&signer(2), header)
 }
 
-/// The link that follows after the whole cluster was sealed, signed with this key.
+/// The config that follows after the whole cluster was sealed, signed with this key.
 fn sealed_again(founding: &SignedGenesis, key: &SigningKey) -> SignedConfig {
     let first = first_link(founding);
     let header = ClusterConfig { number: 1, previous: sha256(&[&first.to_bytes()]), seal_epoch: 1, ..first.header };
@@ -118,7 +118,7 @@ fn a_true_ceremony_is_trusted_and_tells_who_is_missing() {
     assert_eq!(wanting(&found.ceremony), 1);
 }
 
-/// With such a grant, an attacker could make the tool ignore the saved state of the cluster.
+/// With such a mandate, an attacker could make the tool ignore the saved state of the cluster.
 #[test]
 fn a_recovery_grant_that_nobody_has_signed_lets_nobody_go_on_alone() {
     let ours = founding(1);
@@ -148,7 +148,7 @@ fn refuses_to_let_a_share_go_to_a_key_that_is_not_the_clusters() {
     assert!(told(begun(&ours, &signer(4)), &lineage(&ours), NOW).contains("not signed"));
     assert!(told(good.clone(), &lineage(&ours), NOW.plus_ms(2_000)).contains("has expired"));
     let passes = |lineage, now| trusted(good.clone(), Some(&lineage), now).is_err_and(|failure| failure.passes);
-    assert!(passes(lineage(&ours), NOW.plus_ms(2_000)), "whoever stays waits for the next one");
+    assert!(passes(lineage(&ours), NOW.plus_ms(2_000)), "with --stay the command waits for the next ceremony");
     assert!(!passes(lineage(&theirs), NOW));
     let proves = |spoil: &dyn Fn(&mut v1::ClusterProof)| {
         let mut spoilt = good.clone();
@@ -159,8 +159,8 @@ fn refuses_to_let_a_share_go_to_a_key_that_is_not_the_clusters() {
     assert!(!proves(&|proof| proof.founding = theirs.to_bytes().into()));
     assert!(!proves(&|proof| proof.links.clear()));
     let next = |key: &SigningKey| sealed_again(&ours, key).to_bytes();
-    assert!(proves(&|proof| proof.links.push(next(&signer(2)).into())), "a link that the transaction key has signed");
-    assert!(!proves(&|proof| proof.links.push(next(&signer(4)).into())), "one that somebody else has");
+    assert!(proves(&|proof| proof.links.push(next(&signer(2)).into())), "a config that the transaction key has signed");
+    assert!(!proves(&|proof| proof.links.push(next(&signer(4)).into())), "a config that another key has signed");
     let other = v1::Ceremony { id: vec![6; 16].into(), ..Default::default() };
     let mismatched = v1::BeginUnsealResponse { ceremony: Some(other), ..good.clone() };
     assert!(told(mismatched, &lineage(&ours), NOW).contains("another ceremony"));

@@ -1,4 +1,5 @@
-//! Asks the cluster for everything that the report rests on. The lines are functions of these answers.
+//! Fetches everything that the report needs from the cluster. The lines of the report are pure functions of these
+//! answers.
 
 use super::activity::Activity;
 use super::line::{Line, Status};
@@ -17,7 +18,7 @@ pub struct Facts {
     pub since: UnixMs,
     pub now: UnixMs,
     pub seal: v1::GetSealStatusResponse,
-    /// Without those that have left.
+    /// The members, without retired ones.
     pub members: Vec<v1::NodeStatus>,
     pub roles: Vec<v1::Role>,
     pub security_keys: v1::ListSecurityKeysResponse,
@@ -96,7 +97,7 @@ impl Facts {
         cut.chain(began).fold(self.since, UnixMs::max)
     }
 
-    /// Completes a line that rests on the audit logs. It is never `shown` while records of a member are missing.
+    /// Completes a line that is based on the audit logs. It is never `shown` while records of a member are missing.
     pub fn of_logs(&self, mut line: Line) -> Line {
         if !self.uncovered.missing.is_empty() {
             line.status = Status::Missing;

@@ -44,7 +44,7 @@ pub struct Line {
     pub finding: String,
     /// Since when the finding holds, or from when it counts. None if it is only about the present.
     pub since: Option<UnixMs>,
-    /// They show the finding again.
+    /// Commands that reproduce the finding.
     pub commands: Vec<String>,
     /// The details, with a name for each column.
     pub head: &'static [&'static str],

@@ -289,6 +289,6 @@ mod tests {
         let taken = Rights::from([Right::Key(Use::Encrypt, "k".into()), Right::Key(Use::Encrypt, "l".into())]);
         assert_eq!(role("a".into(), &(&has - &taken)).keys, [key("k", false, true)]);
         let auditor = role("a".into(), &Rights::from([Right::Role(v1::RoleKind::Auditor.into())]));
-        assert_eq!(auditor.kinds, [i32::from(v1::RoleKind::Auditor)], "who may use no key is no key user");
+        assert_eq!(auditor.kinds, [i32::from(v1::RoleKind::Auditor)], "a role without key rights has no key user kind");
     }
 }

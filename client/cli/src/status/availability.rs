@@ -53,7 +53,8 @@ impl Status {
         self.views.iter().flat_map(|view| &view.nodes).filter(|node| node.reachable)
     }
 
-    /// For each member that was heard of, why it cannot answer; None if it can. Its own word counts before that of others.
+    /// For each known member, why it cannot answer; None if it can. A node's own report overrides the reports of other
+    /// nodes.
     fn reasons(&self) -> BTreeMap<u64, Option<&str>> {
         let others =
             self.reached().map(|node| (node.node, reason(node.state(), node.serving, &node.not_serving_reason)));

@@ -165,7 +165,7 @@ fn what_is_longer_than_a_message_goes_as_a_stream() {
         let before = node.count(rpc);
         std::fs::write(home.path("long"), vec![1; bytes]).unwrap();
         let sealed = home.run(&[&node], &["encrypt", "--key", "k", "long", "-o", "long.clav"]);
-        assert_eq!((code(&sealed), err(&sealed)), (0, String::new()), "no bar where nobody looks");
+        assert_eq!((code(&sealed), err(&sealed)), (0, String::new()), "no progress bar without a terminal");
         assert_eq!(node.count(rpc), before + 1);
         assert_eq!(std::fs::metadata(home.path("long.clav")).unwrap().len(), (bytes + more) as u64);
         assert_eq!(code(&home.run(&[&node], &["decrypt", "--key", "k", "long.clav", "-o", "back"])), 0);
@@ -187,7 +187,7 @@ fn a_bar_tells_whoever_looks_how_far_it_is() {
     assert!(code == 0 && shown.contains("/8.00 MiB"), "{shown:?}");
     assert_eq!(home.shown(&[&node], &[&encrypt[..], &["--quiet"]].concat()), (String::new(), 0));
     let (shown, code) = home.shown(&[&node], &["encrypt", "--key", "k", "letter", "-o", "letter.clav"]);
-    assert!(code == 1 && shown.contains("letter"), "a failure is told there too: {shown:?}");
+    assert!(code == 1 && shown.contains("letter"), "the terminal shows errors too: {shown:?}");
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn a_stream_that_breaks_off_leaves_what_was_there() {
 fn until_a_part_is_there(home: &Home) {
     let started = std::time::Instant::now();
     while parts(home).is_empty() {
-        assert!(started.elapsed().as_secs() < 20, "no part in time");
+        assert!(started.elapsed().as_secs() < 20, "no temporary file appeared in time");
         std::thread::yield_now();
     }
 }

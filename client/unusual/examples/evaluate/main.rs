@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 use usage::{Abuse, Dice, Planted, SCORED, organisation};
 
 const DEVELOPMENT: RangeInclusive<u64> = 1..=200;
-/// Choose nothing by these. After a change of the rules or of the usage, take the next 400.
+/// Do not tune on these seeds. After a change of the rules or of the usage, take the next 400.
 const HELD_OUT: RangeInclusive<u64> = 1_001..=1_400;
 /// Abuses of each kind in each organisation.
 const PLANTED: usize = 3;

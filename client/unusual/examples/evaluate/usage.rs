@@ -86,7 +86,7 @@ fn caller(number: usize, dice: &mut Dice) -> Caller {
         if dice.chance(0.1) {
             load[day * 24 + dice.among(0..24)] += cache * dice.noise(0.1);
         }
-        // A storm of retries once a year. Every third one comes of a wrong setting, and its calls are refused.
+        // A storm of retries once a year. Every third one is caused by a wrong setting, and its calls are refused.
         if number < REGULAR && dice.chance(1.0 / 365.0) {
             let (start, times, is_refused) =
                 (day * 24 + dice.among(0..22), dice.between(2.0, 5.0), dice.chance(1.0 / 3.0));

@@ -143,7 +143,7 @@ impl AuditLogReader {
         self.at.filter(|_| self.file.begun).map(|at| (at, self.file.whole_bytes))
     }
 
-    /// Asks for the hash of the audit record of that number, see [`AuditLogSummary::found`].
+    /// Makes the reader report the hash of the audit record with this number, in [`AuditLogSummary::sought_hash`].
     pub fn seeking(self, number: u64) -> Self {
         AuditLogReader { sought: Some(number), ..self }
     }

@@ -9,7 +9,7 @@ use std::fmt::Display;
 
 const NUMBER_MAX: u64 = VERSIONS_MAX as u64;
 const VERBS: [&str; 2] = ["gave", "took"];
-/// Rights are told in pairs, so that a search has few texts to try.
+/// Rights are recorded in pairs, so that a search has few texts to try.
 const PAIRS: [&[Use]; 5] = [
     &[Use::Encrypt, Use::Decrypt],
     &[Use::Sign, Use::Verify],
@@ -44,7 +44,7 @@ pub fn key_settings(update: &UpdateKeyRequest) -> Vec<String> {
     [labels, lowest, period, next, protection].into_iter().flatten().collect()
 }
 
-/// As [`key_settings`], for a tenant.
+/// Like [`for_key_update`], for a tenant.
 pub fn tenant_settings(update: &UpdateTenantRequest) -> Vec<String> {
     let period = update.rotation_period_ms.map(|ms| days("rotation_period", ms));
     let wait = update.destroy_wait_ms.map(|ms| days("destroy_scheduled_duration", ms));
@@ -52,7 +52,7 @@ pub fn tenant_settings(update: &UpdateTenantRequest) -> Vec<String> {
     [period, wait, quota].into_iter().flatten().collect()
 }
 
-/// Every text of [`key_settings`] and [`tenant_settings`].
+/// Every text that [`for_key_update`] and [`for_tenant_update`] can return.
 pub fn settings() -> impl Iterator<Item = String> {
     let plain = ["set labels", "set next_rotation_time", "set deletion_protected true", "set deletion_protected false"]
         .map(str::to_owned);
@@ -87,7 +87,8 @@ pub fn granted(grant: &KeyGrant) -> String {
     grant.key.as_ref().map_or_else(|| keys_of(&grant.tenant), |key| format!("tenants/{}/keys/{key}", grant.tenant))
 }
 
-/// Every text about a right to use `key`, which may also be [`keys_of`] or [`objects_of`] a tenant.
+/// Every text about a right to use `key`, which may also be a pattern from [`for_tenant_keys`] or
+/// [`for_tenant_objects`].
 pub fn rights_to(key: &str) -> impl Iterator<Item = String> {
     let all = if key.ends_with("/objects/*") { OBJECT_USES } else { KEY_USES };
     VERBS.iter().flat_map(move |verb| all.iter().map(move |uses| format!("{verb} {uses} {key}")))

@@ -231,7 +231,7 @@ fn an_intent_is_known_by_its_hash() {
 fn a_record_of_two_keys_has_a_format_of_its_own() {
     let one = page(2);
     let two = AuditRecord { destination: Some(ResourceTag { key: 1, tag: [6; 32] }), ..page(2) };
-    assert_eq!(one.to_bytes()[..2], [0, 1], "books of before are read, and written, as ever");
+    assert_eq!(one.to_bytes()[..2], [0, 1], "a record with one key keeps the first format");
     assert_eq!(two.to_bytes()[..2], [0, 2]);
     assert_eq!(AuditRecord::from_bytes(&two.to_bytes()), Ok(two.clone()));
     assert!(two.to_bytes().len() + 250 < PAGE_BYTES_MAX);

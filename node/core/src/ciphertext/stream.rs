@@ -32,11 +32,12 @@ pub const STREAM_HEADER_BYTES: usize = HEADER_BYTES;
 /// Random bytes at the start of every nonce of a stream.
 pub const NONCE_PREFIX_BYTES: usize = 7;
 
-/// What a stream's key is derived from, besides its material and salt. The byte after the nonce's prefix says so, and not the format:
-/// `claviger` 0.2.0 takes only files of the formats that it knows for streams.
+/// What a stream's key is derived from, besides its material and salt. It is stored in the byte after the nonce prefix,
+/// not in the format number, because `claviger` 0.2.0 recognizes streams only by the formats that it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Binding {
-    /// Nothing. A caller with the key reads the stream without its context, which only the tags depend on.
+    /// Nothing else. A caller with the key can read the stream without its context, because only the tags depend on the
+    /// context.
     None = 0,
     /// The context. Nodes read this from feature level 7 on.
     Context = 1,
@@ -265,12 +266,12 @@ pub struct StreamMessageKey {
 }
 
 impl StreamMessageKey {
-    /// Gives away the key of a stream that has no chunk yet.
+    /// Exports the key of a stream that has no chunk yet.
     pub fn of_new(sealer: StreamSealer, material: &Material) -> Self {
         StreamMessageKey::of(&sealer.0, material)
     }
 
-    /// Gives away the key of a stream whose header is of this material.
+    /// Exports the key of an existing stream whose header names this material.
     pub fn of_existing(opener: StreamOpener, material: &Material) -> Self {
         StreamMessageKey::of(&opener.0, material)
     }

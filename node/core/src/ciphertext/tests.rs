@@ -83,7 +83,10 @@ fn refuses_another_context() {
     ] {
         assert_eq!(opened(&material(5), &bytes, &wrong), None);
     }
-    assert!(opened(&material(5), &bytes, &pairs(&[("c", "d"), ("a", "b")])).is_some(), "order is ours to make");
+    assert!(
+        opened(&material(5), &bytes, &pairs(&[("c", "d"), ("a", "b")])).is_some(),
+        "the order of pairs does not matter"
+    );
 }
 
 #[test]

@@ -59,7 +59,8 @@ fn scalar_bytes(algorithm: Algorithm) -> Option<usize> {
     }
 }
 
-/// A signature as a JWT holds it (RFC 7518 §3.4). Only those of ECDSA change; None if such a one is not in DER.
+/// Converts a signature to the form used in JWTs (RFC 7518 §3.4). Only ECDSA signatures change; None if one of them is
+/// not in DER.
 pub fn signature_to_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
     let Some(width) = scalar_bytes(algorithm) else { return Some(signature.to_vec()) };
     let mut fixed = Vec::with_capacity(2 * width);
@@ -70,7 +71,7 @@ pub fn signature_to_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8
     Some(fixed)
 }
 
-/// An ECDSA signature of a JWT in DER. None for every other signature.
+/// Converts the ECDSA signature of a JWT to DER. None for every other signature.
 pub fn signature_from_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
     let width = scalar_bytes(algorithm).filter(|width| signature.len() == 2 * width)?;
     if pair::<UintRef<'_>>(signature).is_ok() {

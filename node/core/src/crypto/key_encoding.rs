@@ -32,7 +32,8 @@ pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes
     }
 }
 
-/// Only the seed is stored. Another tool may have used the public key or the expanded key beside it, so these must be the seed's.
+/// Only the seed is stored. Another tool may have used the public or expanded key in the same file, so both must match
+/// the seed.
 fn halves_agree(algorithm: Algorithm, der: &[u8], seed: &SecretBytes) -> Option<bool> {
     let info = PrivateKeyInfoRef::from_der(der).ok()?;
     let expanded = pair::<&OctetStringRef>(info.private_key.as_bytes()).ok().map(|[_, expanded]| expanded.as_bytes());

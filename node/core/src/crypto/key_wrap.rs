@@ -11,7 +11,7 @@ use aws_lc_rs::rsa::{OAEP_SHA256_MGF1SHA256, OaepPublicEncryptingKey, PublicEncr
 use pkcs8::SubjectPublicKeyInfoRef;
 use zeroize::Zeroizing;
 
-/// Of our own wrapping keys, which have 4096 bits.
+/// The modulus length of our own wrapping keys, which have 4096 bits.
 const MODULUS_BYTES: usize = 512;
 const RECIPIENT_BITS_MIN: usize = 3_072;
 /// AES-KWP pads to 8 bytes, and adds 8.

@@ -28,7 +28,7 @@ const UNCHECKED: InternalError = InternalError("a key was used without a check o
 #[derive(Clone)]
 pub enum SignInput {
     Data(Vec<u8>),
-    /// Of the algorithm's [`Algorithm::prehash`].
+    /// A digest made with the algorithm's [`Algorithm::prehash`].
     Digest(Vec<u8>),
 }
 
@@ -155,7 +155,8 @@ impl PrivateKey {
         Ok(ciphertext)
     }
 
-    /// All faults of the ciphertext have one error: telling them apart would let callers decrypt (Manger, CRYPTO 2001).
+    /// Returns the same error for every invalid ciphertext: distinct errors would let callers decrypt (Manger, CRYPTO
+    /// 2001).
     pub fn decrypt(&self, ciphertext: &[u8]) -> Result<SecretBytes, Error> {
         let Parsed::RsaOaep(key, _, padding) = &self.parsed else { return Err(UNCHECKED.into()) };
         let mut buffer = zeroize::Zeroizing::new(vec![0; key.min_output_size()]);
@@ -303,7 +304,7 @@ impl Curve {
 }
 
 impl Hash {
-    /// For data that comes in pieces.
+    /// Starts an incremental hash, for data that comes in pieces.
     pub fn begin(self) -> digest::Context {
         digest::Context::new(self.digest())
     }

@@ -1,5 +1,5 @@
-//! AES and HMAC without a format of ours, for managed objects. CBC does not authenticate, and a caller can repeat a nonce: keys never
-//! come here.
+//! AES and HMAC without a format of ours, for managed objects. CBC does not authenticate, and a caller can repeat a
+//! nonce, so the store's regular keys never use this module.
 
 use super::{NONCE_BYTES, TAG_BYTES};
 use crate::algorithm::Hash;

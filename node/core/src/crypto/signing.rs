@@ -63,7 +63,7 @@ pub fn sign_header(key: &SigningKey, header: ClusterConfig) -> SignedConfig {
     SignedConfig { header, signature, survivor: None }
 }
 
-/// Adds the signature of a recovery grant's survivor, by its identity key, to the config that begins the generation.
+/// Signs the first config of a new generation with the identity key of the survivor that the mandate names.
 pub fn sign_as_survivor(key: &SigningKey, link: SignedConfig) -> SignedConfig {
     let survivor = Some(sign(key, &link.header.signed_bytes()));
     SignedConfig { survivor, ..link }

@@ -11,7 +11,7 @@ use proptest::sample::Index;
 
 const BOTH: [&Algorithms; 2] = [&AWS_LC, &RUST_CRYPTO];
 
-/// Runs `req` on both implementations and requires the same result.
+/// Runs `operation` on both implementations and requires the same result.
 fn agreed<T: PartialEq + std::fmt::Debug>(req: impl Fn(&Algorithms) -> T) -> T {
     let [first, second] = BOTH.map(req);
     assert_eq!(first, second, "{} and {} differ", AWS_LC.name, RUST_CRYPTO.name);
@@ -108,7 +108,8 @@ fn refuses_keys_and_signatures_of_small_order() {
     assert!(!agreed(|a| (a.ed25519_verify)(&honest, b"anything", &forged)));
 }
 
-/// The second library, which finds small order by multiplying, agrees about each point in the list, and none is accepted here.
+/// ed25519-dalek, which detects small order by multiplying, confirms each point in the list, and we accept none of
+/// them.
 #[test]
 fn refuses_exactly_the_points_of_small_order() {
     let order_8 = "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a";

@@ -92,11 +92,11 @@ pub struct Accepted {
     pub bearer: Identity,
     /// By the host's clock.
     pub time: UnixMs,
-    /// True if the share must not be passed on to another ceremony.
+    /// True if the share must not be forwarded to another ceremony.
     pub stays: bool,
 }
 
-/// The state of a ceremony. Public.
+/// The state of a ceremony. It contains no secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub id: CeremonyId,
@@ -131,8 +131,8 @@ impl Progress {
         }
     }
 
-    /// The progress that a host reports to others. A share counts only with its holder's signatures. None if anything does not
-    /// verify.
+    /// Rebuilds the progress from the shares that a host reports. A share counts only with its holder's signatures.
+    /// None if anything does not verify.
     pub fn told(key: &CeremonyKey, custodians: &Custodians, presented: &[Presented]) -> Option<Progress> {
         if presented.len() > custodians.holders.len() {
             return None;
@@ -153,9 +153,9 @@ impl Progress {
 /// The two signatures by which a bearer shows that a share is theirs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shown {
-    /// With the share's proof key, over [`CeremonyKey::challenge`].
+    /// Made with the share's proof key, over [`CeremonyKey::challenge`].
     pub proof: Signature,
-    /// With the bearer's own key.
+    /// Made with the bearer's own key.
     pub presence: Presence,
 }
 
@@ -190,10 +190,7 @@ pub struct Ceremony {
 }
 
 impl Ceremony {
-    /// Opens a ceremony with a one-time key, for the current custodians.
-    ///
-    /// # Errors
-    /// If no sharing can have produced this custodians record.
+    /// If the custodians record is not a valid result of dealing shares.
     pub fn open(key: CeremonyKey, custodians: &Custodians) -> Result<Ceremony, ShareError> {
         let (context, id) = (ShareContext::of(key.lineage, custodians)?, key.id());
         let holders = custodians.holders.clone();
@@ -235,7 +232,7 @@ impl Ceremony {
     /// `bearer`.
     ///
     /// # Errors
-    /// As for [`Ceremony::offer`].
+    /// As for [`Ceremony::offer_share`].
     pub fn expect(
         &self,
         now: UnixMs,
@@ -255,7 +252,7 @@ impl Ceremony {
         Progress::of(&self.key, &self.holders, self.context.threshold(), self.accepted.clone())
     }
 
-    /// The accepted shares, each with its bearer's [`Presence`]. Empty after [`Ceremony::complete`].
+    /// The accepted shares, each with its bearer's [`PresenceProof`]. Empty after [`Ceremony::combine_shares`].
     pub fn shares(&self) -> impl Iterator<Item = (&Accepted, &Share, &Presence)> {
         let each = self.accepted.iter().zip(&self.shares).zip(&self.shown);
         each.map(|((accepted, share), shown)| (accepted, share, &shown.presence))

@@ -1,5 +1,5 @@
-//! Custodians' signatures under a decision. Each custodian signs with their share, which stays with them, and with their own key:
-//! a node that received a share to unseal the cluster cannot consent for its holder.
+//! Custodians' signatures on a decision. Each custodian signs with their share, which stays with them, and with their
+//! own key: a node that received a share to unseal the cluster cannot consent for its holder.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto;
@@ -15,14 +15,14 @@ const DOMAIN: &[u8] = b"claviger/v1/consent\0";
 pub struct Consent {
     /// Number of the custodian's share.
     pub index: u8,
-    /// With the share's proof key, over the challenge: the matter's digest, the index, the holder.
+    /// Made with the share's proof key, over the challenge: the subject's digest, the index, the holder.
     pub signature: Signature,
-    /// With the holder's own key, over the same challenge in its own domain.
+    /// Made with the holder's own key, over the same challenge in its own domain.
     pub own: Signature,
 }
 
 impl Consent {
-    /// Signs the matter with this digest for the holder of a share. `own` signs with the holder's own key.
+    /// Signs the digest `subject` for the holder of a share. `sign_with_own_key` signs with the holder's own key.
     pub fn sign(matter: &Digest, share: &Share, holder: &Identity, own: impl FnOnce(&[u8]) -> Signature) -> Consent {
         let (index, challenge) = (share.index(), challenge(matter, share.index(), holder));
         Consent { index, signature: share.prove(&challenge), own: own(&own_word(&challenge)) }
@@ -72,7 +72,7 @@ impl<'a> Roll<'a> {
     }
 }
 
-/// What the holder of share `index` signs with it to agree to `matter`: see `Share::prove`.
+/// The bytes that the holder of share `index` signs with it to agree to `subject`: see `Share::prove`.
 fn challenge(matter: &Digest, index: u8, holder: &Identity) -> Vec<u8> {
     let mut w = Writer::default();
     w.raw(&matter.0).u8(index);
@@ -80,12 +80,13 @@ fn challenge(matter: &Digest, index: u8, holder: &Identity) -> Vec<u8> {
     w.into_bytes()
 }
 
-/// What the holder signs with their own key.
+/// The bytes that the holder signs with their own key.
 fn own_word(challenge: &[u8]) -> Vec<u8> {
     [DOMAIN, challenge].concat()
 }
 
-/// True if at least `wanted` custodians have signed, each once and in the order of their indices, and all signatures are valid.
+/// True if at least `required` custodians have signed, each once and in the order of their indices, and all signatures
+/// are valid.
 pub fn is_agreed(matter: &Digest, custodians: &Custodians, consents: &[Consent], wanted: usize) -> bool {
     let signed = |consent: &Consent| {
         holder_of(custodians, consent.index).is_some_and(|holder| is_signed(matter, holder, consent))
@@ -94,10 +95,10 @@ pub fn is_agreed(matter: &Digest, custodians: &Custodians, consents: &[Consent],
     wanted > 0 && consents.len() >= wanted && once && consents.iter().all(signed)
 }
 
-/// Like [`add`], but a signature that is already there is no error. Returns true if the signature is new.
+/// Like [`verify_and_add`], but a signature that is already there is no error. Returns true if the signature is new.
 ///
 /// # Errors
-/// As for [`add`], except for duplicates.
+/// As for [`verify_and_add`], except for duplicates.
 pub fn add_once(
     matter: &Digest,
     custodians: &Custodians,

@@ -1,5 +1,5 @@
-//! The duties of a custodian, in writing. Custodians sign the text when they create their own key, and the signature is there
-//! when a share is dealt to them.
+//! The written duties of a custodian. Custodians sign the text when they create their own key, so the signature exists
+//! before a share is dealt to them.
 
 use crate::codec::{Canonical, Writer};
 use crate::crypto::{self, SigningKey};
@@ -8,7 +8,7 @@ use crate::name::Identity;
 #[cfg(test)]
 use crate::name::Signature;
 
-/// The text that custodians sign. Signatures under it exist, so a new text needs a new format of the custodian's keys.
+/// The text that custodians sign. Signatures on it exist, so a new text needs a new format of the custodian's keys.
 pub const DUTIES: &str = "I keep my share until I hand it on in a ceremony. I give it to nobody and show it to nobody, whoever asks. When \
                           I have lost it, or somebody else may have it, I say so on the same day. I come, or answer, when the cluster \
                           has to be opened.";

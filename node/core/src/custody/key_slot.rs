@@ -117,7 +117,7 @@ impl Canonical for SlotKind {
 pub struct SlotKek(Secret32);
 
 impl SlotKek {
-    /// From U: KDF(U, "claviger/v1/locker", lineage region epoch slot).
+    /// Derives L from the unsealing secret U: KDF(U, "claviger/v1/locker", lineage region epoch slot).
     pub fn custodians(unsealing: &Secret32, sharing: &ShareContext, slot: u32) -> Self {
         let ctx = Ctx::new().fixed(&sharing.lineage().0).lp(sharing.region().as_str().as_bytes());
         SlotKek(kdf::derive(unsealing, label::LOCKER, &ctx.u32(sharing.epoch()).u32(slot)))
@@ -197,8 +197,8 @@ impl KeySlot {
         new.locked(locked, root, lineage, drbg)
     }
 
-    /// The same slot, opening in seal epoch `now`. None if nothing changes: only an HSM's slot that holds all of R has a seal
-    /// epoch to update.
+    /// Returns a copy of the slot that opens in seal epoch `current_epoch`. None if nothing changes: only an HSM's slot
+    /// that holds all of R has a seal epoch to update.
     pub fn armed(&self, now: u64) -> Option<Self> {
         match self.kind {
             SlotKind::Hsm { node, seal_epoch } if seal_epoch != now && !self.half => {

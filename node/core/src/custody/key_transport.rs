@@ -12,7 +12,7 @@ use crate::kem::{self, KemPublic, KemSecret, SealedBox};
 use crate::name::{Identity, Lineage, NodeId, Signature, VerifyingKey};
 use crate::secret::Secret32;
 
-/// Domain of a node's signature under a one-time key for the root key.
+/// Domain of a node's signature on a one-time key for the root key.
 const ONE_TIME_DOMAIN: &[u8] = b"claviger/v1/one-time-key\0";
 
 /// Seals a share to a ceremony's key, for its bearer, and returns the encoded box. None if the key is not a valid X-Wing key.
@@ -92,7 +92,7 @@ impl Holding {
         crypto::hmac_sha256(&self.key, &[&key.signed_bytes()])
     }
 
-    /// True if `shown` was made for `key` with the same root key.
+    /// True if `proof` was made for `key` with the same root key.
     pub fn is_shown(&self, key: &OneTimeKey, shown: &[u8]) -> bool {
         crypto::equal(&self.show(key), shown)
     }
@@ -164,7 +164,7 @@ mod tests {
         let (ours, key) = (holding(root(4, 9)), key(&secret));
         let shown = ours.show(&key);
         assert!(ours.is_shown(&key, &shown));
-        assert!(!ours.is_shown(&OneTimeKey { nonce: [4; 32], ..key.clone() }, &shown), "said before, to somebody else");
+        assert!(!ours.is_shown(&OneTimeKey { nonce: [4; 32], ..key.clone() }, &shown), "replayed with another nonce");
         assert!(!ours.is_shown(&key, &shown[..31]) && !ours.is_shown(&key, &[]));
         assert!(!holding(root(4, 8)).is_shown(&key, &shown) && !holding(root(5, 9)).is_shown(&key, &shown));
     }

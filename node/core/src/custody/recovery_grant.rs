@@ -1,10 +1,10 @@
-//! Recovery grants: the custodians let one node continue alone, with the state that it has, in the next generation. This is
-//! needed when most voters are lost for good, or when only a snapshot is left. Members that the grant names stay as learners. All
-//! others are retired, and can only join again as new nodes.
+//! Mandates: the custodians let one node continue alone, with the state that it has, in the next generation. This is
+//! needed when most voters are lost for good, or when only a snapshot is left. Members that the mandate names stay as
+//! learners. All others are retired, and can only join again as new nodes.
 //!
-//! Each custodian signs with their share, which stays with them. The grant is part of the config that begins the generation,
-//! together with the custodians record, so that it can be verified with the config chain alone. Unsealing the node still needs
-//! the shares themselves.
+//! Each custodian signs with their share, which stays with them. The mandate is part of the config that begins the
+//! generation, together with the custodians record, so that it can be verified with the config chain alone. Unsealing
+//! the node still needs the shares themselves.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::config_chain::ConfigChain;
@@ -19,15 +19,15 @@ use crate::snapshot::LogPlace;
 use crate::time::UnixMs;
 use std::collections::BTreeSet;
 
-/// How long custodians can sign a recovery grant, in milliseconds.
+/// How long custodians can sign a mandate, in milliseconds.
 pub const RECOVERY_GRANT_MS: u64 = 3_600_000;
 
 const FORMAT: u16 = 1;
-/// Format of a grant that names members that stay. Written from feature level 3 on: a node that cannot read it would not learn
-/// that it is retired.
+/// Format of a mandate that names members that stay. Written from feature level 3 on: a node that cannot read it would
+/// not learn that it is retired.
 const FORMAT_WITH_OTHERS: u16 = 2;
 const DOMAIN: &[u8] = b"claviger/v1/mandate\0";
-/// Longest recovery grant with its signatures, in bytes, for the maximum number of custodians.
+/// Longest mandate with its signatures, in bytes, for the maximum number of custodians.
 pub const MANDATE_BYTES_MAX: usize = 64 << 10;
 
 /// The state that the node continues with.
@@ -68,26 +68,26 @@ pub struct RecoveryGrant {
     /// The node that continues, as a voter, with its identity key and its disk.
     pub survivor: Member,
     pub ground: Ground,
-    /// SHA-256 of the newest config that the node knew. The generation begins after that config, or after later ones in the log
-    /// that `ground` names.
+    /// SHA-256 of the newest config that the node knew. The generation begins after that config, or after later ones in
+    /// the log that `source` names.
     pub head: Digest,
-    /// Makes every recovery grant unique.
+    /// Makes every mandate unique.
     pub nonce: [u8; 16],
     /// Deadline for signatures, by the node's clock.
     pub expires: UnixMs,
-    /// The caller that asked for the grant.
+    /// The caller that asked for the mandate.
     pub opener: Identity,
     /// Other members that stay, as learners. None of them has more of the log than the survivor.
     pub stay: BTreeSet<NodeId>,
 }
 
 impl RecoveryGrant {
-    /// SHA-256 of the signed content. Identifies the grant.
+    /// SHA-256 of the signed content. Identifies the mandate.
     pub fn digest(&self) -> Digest {
         crypto::sha256(&[DOMAIN, &self.to_bytes()])
     }
 
-    /// True if the grant only rehearses a restore.
+    /// True if the mandate only rehearses a restore.
     pub fn is_rehearsal(&self) -> bool {
         matches!(self.ground, Ground::Rehearsed(_))
     }
@@ -130,7 +130,7 @@ impl Canonical for RecoveryGrant {
     }
 }
 
-/// A recovery grant with the signatures of as many custodians as open the cluster.
+/// A mandate with the signatures of as many custodians as open the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedRecoveryGrant {
     pub mandate: RecoveryGrant,
@@ -141,9 +141,10 @@ pub struct SignedRecoveryGrant {
 }
 
 impl SignedRecoveryGrant {
-    /// True if the newest config of the chain allows this grant: it is for that cluster and its next generation, names a recent
-    /// config of the chain and a voter as survivor, and has enough signatures, all of them valid. No generation can follow a
-    /// rehearsal. Members can stay only if the survivor continues with its own log, not with a snapshot.
+    /// True if the newest config of the chain allows this mandate: it is for that cluster and its next generation,
+    /// names a recent config of the chain and a voter as survivor, and has enough signatures, all of them valid. No
+    /// generation can follow a rehearsal. Members can stay only if the survivor continues with its own log, not with a
+    /// snapshot.
     pub fn follows(&self, chain: &ConfigChain) -> bool {
         let Some(before) = chain.head().map(|link| &link.header) else { return false };
         let (mandate, custodians) = (&self.mandate, crypto::sha256(&[&self.custodians.to_bytes()]));
@@ -179,7 +180,7 @@ impl Canonical for SignedRecoveryGrant {
     }
 }
 
-/// A recovery grant that is being signed, on the node that asked for it. Holds no secret.
+/// A mandate that is being signed, on the node that asked for it. Holds no secret.
 #[derive(Clone, Debug)]
 pub struct Gathering {
     signed: SignedRecoveryGrant,
@@ -203,7 +204,7 @@ impl Gathering {
         Roll::call(&self.signed.custodians, &self.came)
     }
 
-    /// Adds a signature. Returns the whole grant once enough custodians have signed.
+    /// Adds a signature. Returns the signed mandate once enough custodians have signed.
     ///
     /// # Errors
     /// Why the signature does not count, and who holds the share. Nothing is changed then.

@@ -13,7 +13,7 @@ const DOMAIN: &[u8] = b"claviger/v1/rehearsal\0";
 /// How far the time that a custodian signs may differ from cluster time, in milliseconds.
 pub const REHEARSAL_MS: u64 = 600_000;
 
-/// What a custodian signs with their share: it binds the cluster, the sharing and the time.
+/// The digest that a custodian signs with their share: it binds the cluster, the sharing and the time.
 pub fn matter(lineage: &Lineage, custodians: &Custodians, time: UnixMs) -> Digest {
     let sharing = sha256(&[&custodians.to_bytes()]);
     sha256(&[DOMAIN, &lineage.0, &sharing.0, &time.0.to_be_bytes()])

@@ -2,7 +2,7 @@
 //! its holder's own key, and the node that hosted the ceremony signs the whole. A reader that knows the lineage can verify a
 //! transcript without asking a node.
 //!
-//! Resharings and recovery grants need no transcript: the config chain contains them, with their signatures.
+//! Resharings and mandates need no transcript: the config chain contains them, with their signatures.
 
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
@@ -26,7 +26,7 @@ const FILE_MAGIC: &[u8] = b"claviger transcripts\0";
 pub const TRANSCRIPTS_MAX: usize = 64;
 /// The share epoch of a new cluster.
 const FIRST_EPOCH: u32 = 1;
-/// Configs that a file may have, at most.
+/// The maximum number of configs in a file.
 const LINKS_MAX: usize = 1 << 20;
 
 /// A share that was offered to a ceremony.
@@ -186,20 +186,20 @@ pub enum Deed {
         /// The caller that started the resharing.
         opener: Identity,
     },
-    /// They signed a recovery grant, so that a node could continue without a majority.
+    /// They signed a mandate, so that a node could continue without a majority.
     LeftAlone {
         node: NodeId,
         /// Members that stayed with the node.
         stay: BTreeSet<NodeId>,
         /// The generation that it began.
         generation: u64,
-        /// The caller that asked for the grant.
+        /// The caller that asked for the mandate.
         opener: Identity,
     },
 }
 
-/// A deed, with its custodians and its time: that of the last share, the start of the resharing, or the request for the recovery
-/// grant.
+/// An action, with its custodians and its time: that of the last share, the start of the resharing, or the request for
+/// the mandate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
     /// By the clock of the node that was involved.
@@ -315,7 +315,7 @@ fn begun(expires: UnixMs, lasts_ms: u64) -> UnixMs {
     UnixMs(expires.0.saturating_sub(lasts_ms))
 }
 
-/// What custodians have agreed to in a config, if anything.
+/// The action that custodians have consented to in a config, if any.
 fn agreed(header: &ClusterConfig) -> Option<Done> {
     let (time, deed, custodians, consents) = match (&header.resharing, &header.mandate) {
         (Some(signed), _) => {

@@ -71,8 +71,8 @@ pub fn approved<T>(
     drbg: &mut Drbg,
 ) -> Result<Verdict<T>, Error> {
     let sets_policy = decision.txn.puts.iter().any(|put| put.key == POLICY());
-    // Custodians sign a resharing with their shares, without a request id. Only an administrator's call for them has
-    // one.
+    // Custodians sign a resharing with their shares, without a request id. Only an administrator's call on their behalf
+    // has one.
     let for_holders = requested.operation == Operation::ConsentToResharing && requested.asked.is_some();
     let listed = CAN_WAIT.contains(&requested.operation) || ALSO_DANGEROUS.contains(&requested.operation);
     if !listed && !sets_policy && !for_holders {
@@ -127,9 +127,9 @@ fn waits(policy: &ApprovalPolicy, operation: Operation, txn: &Txn) -> bool {
     policy.covers(operation) || next.is_some_and(loosens)
 }
 
-/// True if a call needs approvals whatever the policy says, because custodians' shares could lose their worth. If too
-/// few custodians are left one day, only another slot can unseal the cluster; and where an HSM is needed beside the
-/// shares, that HSM can be lost. Also true where custodians stand in for a security key.
+/// True if a call needs approvals whatever the policy says, because the custodians' shares could become useless. If too
+/// few custodians are left one day, only another slot can unseal the cluster; and if an HSM is required in addition to
+/// the shares, that HSM can be lost. Also true if custodians approve in place of a security key.
 fn always_waits(txn_ctx: &TxnContext<'_>, operation: Operation) -> Result<bool, InternalError> {
     let waits = match operation {
         Operation::RequireSlots | Operation::ConsentToResharing => true,
@@ -260,8 +260,8 @@ fn file(
     Ok((unasked(txn_ctx, preconditions, vec![put], gone.into_iter().collect(), drbg), number))
 }
 
-/// The pending approval to delete to make room for another one of this requester: their oldest without any approval.
-/// Otherwise someone with a stolen certificate could fill the limit and block the true requester.
+/// Picks the pending approval to delete to make room for a new one: the requester's oldest that has no approval.
+/// Otherwise a stolen certificate could fill the limit and block the real requester.
 fn room(txn_ctx: &TxnContext<'_>, holders: &Custodians, by: &Identity) -> Result<Option<RecordKey>, Error> {
     let (mut waiting, mut theirs) = (0, Vec::new());
     for (place, one) in all(txn_ctx)? {
@@ -339,13 +339,14 @@ pub fn withdraw_request(
     Ok(draft.finish(metadata, &[], (), drbg))
 }
 
-/// A decision that changes nothing. Pass it to [`approved`] to learn whether a call needs approvals before costly work
-/// for the true decision.
+/// A decision that changes nothing. Pass it to [`check_approvals`] to learn whether a call needs approvals, before the
+/// costly work for the real decision.
 pub fn nothing<A: Action>(txn_ctx: &TxnContext<'_>, permit: &Permit<A>, drbg: &mut Drbg) -> Decision<()> {
     Draft::by(txn_ctx, permit).finish(TxnMetadata::default(), &[], (), drbg)
 }
 
-/// Sets which calls need approvals, and how many. [`approved`] decides whether this change needs approvals itself.
+/// Sets which calls need approvals, and how many. [`check_approvals`] decides whether this change needs approvals
+/// itself.
 ///
 /// # Errors
 /// `BadRequest` for more approvals than the threshold.

@@ -79,14 +79,14 @@ impl<'d, 'a> Draft<'d, 'a> {
         self.puts.push(self.txn_ctx.sealed_records().put(key, replaces, plaintext, drbg));
     }
 
-    /// Writes a record of an open table.
+    /// Writes a record of an unencrypted table.
     pub fn put_open(&mut self, key: RecordKey, value: &impl Canonical) {
         assert!(!key.table.sealed(), "only open tables are written in clear");
         self.rely(&key);
         self.puts.push(Put { key, value: value.to_bytes() });
     }
 
-    /// Writes an encoded record of an open table.
+    /// Writes an encoded record of an unencrypted table.
     pub fn put(&mut self, put: Put) {
         assert!(!put.key.table.sealed(), "only open tables are written as they are");
         self.rely(&put.key);

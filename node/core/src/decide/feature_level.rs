@@ -10,8 +10,8 @@ use crate::feature_level::FeatureLevel;
 use crate::record::{RecordKey, Table};
 use crate::txn::{Precondition, Put, Txn};
 
-/// Raises the level to `to`, which every member reads according to the member list of epoch `seen`. None if the cluster
-/// has that level already, or if the member list has changed: a new member may not read it.
+/// Raises the level to `to`, which every member in the member list of `member_list_epoch` supports. None if the cluster
+/// has that level already, or if the member list has changed: a new member may not support it.
 pub fn raise_feature_level(
     txn_ctx: &TxnContext<'_>,
     to: FeatureLevel,

@@ -20,7 +20,7 @@ pub struct VoterClocks {
     pub earliest: UnixMs,
     /// Most clocks have not passed this time.
     pub latest: UnixMs,
-    /// True if the clock of a voter has leapt in the last day.
+    /// True if the clock of a voter has jumped in the last day.
     pub leapt: bool,
 }
 
@@ -36,7 +36,7 @@ impl VoterClocks {
     }
 }
 
-/// Up to `limit` keys of all tenants, with the places of their records. One unreadable record does not hide the others.
+/// Up to `limit` keys of all tenants, with their record keys. One unreadable record does not hide the others.
 pub fn keys_after(
     txn_ctx: &TxnContext<'_>,
     after: Option<RecordKey>,

@@ -14,7 +14,7 @@ use crate::name::{KeyId, MaterialId};
 use crate::policy::{ExportKeyVersion, ImportKey, Permit};
 use crate::secret::SecretBytes;
 
-/// Names a version as its ciphertexts do. A version that is imported under the same id opens them.
+/// Identifies a key version as its ciphertexts do. A version that is imported under the same id decrypts them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionId {
     pub key: KeyId,
@@ -25,7 +25,7 @@ pub struct VersionId {
 }
 
 impl VersionId {
-    /// With the check value for this secret, as it is stored.
+    /// Sets the check value for this secret, given in its stored form.
     pub fn checked(self, algorithm: Algorithm, secret: &SecretBytes) -> VersionId {
         let id = VersionId { check: None, ..self }.to_bytes();
         let digest = sha256(&[b"claviger/v1/version-check\0", &id, &algorithm.to_bytes(), secret.expose()]);
@@ -51,8 +51,8 @@ pub struct ImportKeyRequest {
     pub version_id: Option<VersionId>,
 }
 
-/// Creates a key with `secret`, or adds a version to a key that was imported. The users of other keys rely on it that no person
-/// has ever seen their material.
+/// Creates a key with `secret`, or adds a version to a key that was imported. Generated keys accept no import, because
+/// their users trust that no person has ever seen their material.
 pub fn import_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ImportKey>,

@@ -124,7 +124,8 @@ pub(super) fn new_key(
     })
 }
 
-/// `is_harmless`: the key's ciphertexts name their version, as those of AES do, or its verifiers learn each version a period ahead.
+/// `is_harmless`: rotation cannot break callers, because the key's ciphertexts name their version, as those of AES do,
+/// or because its verifiers learn each version one period ahead.
 fn rotation(is_harmless: bool, since: UnixMs, period_ms: u64) -> Result<Option<Rotation>, InvalidRequest> {
     if period_ms > 0 && !is_harmless {
         let why = "is only for AES_256_GCM keys, and for signing keys after `claviger key prepare` has given them a next version";
@@ -163,7 +164,8 @@ pub fn rotate_key(
     written(draft, txn_ctx, key, metadata, drbg)
 }
 
-/// A key with a next version moves on to that one if it is enabled, and gets another next version.
+/// If the key has an enabled next version, that version becomes the primary one. A key with a next version always gets
+/// a new next version.
 pub(super) fn rotate(
     txn_ctx: &TxnContext<'_>,
     draft: &mut Draft<'_, '_>,

@@ -18,7 +18,7 @@ pub fn read_last_use(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<LastUse
     Ok(found.map(|(last_use, _)| last_use).unwrap_or_default())
 }
 
-/// None if the records know all of these uses already.
+/// None if the records already contain all of these uses.
 pub fn note_uses(txn_ctx: &TxnContext<'_>, uses: &KeyUses, drbg: &mut Drbg) -> Result<Option<Txn>, InternalError> {
     let mut changed = BTreeMap::new();
     for ((name, version), day) in uses {

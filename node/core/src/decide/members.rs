@@ -174,12 +174,13 @@ pub fn join(txn_ctx: &TxnContext<'_>, secret: &Secret32, line: &Member, drbg: &m
     Ok(Joining::Joins(Box::new(txn), record))
 }
 
-/// Makes nodes voters or learners, all in one step. The outcome is the new epoch of the member list. `seen` is the
-/// epoch of the member list for which the caller checked that enough voters are reachable; that check says nothing
+/// Makes nodes voters or learners, all in one step. The outcome is the new epoch of the member list. `checked_epoch` is
+/// the epoch of the member list for which the caller checked that enough voters are reachable; that check says nothing
 /// about another list.
 ///
 /// # Errors
-/// `NotFound`, `BadRequest`, `Unmet`; `Moving` if the member list has changed since `seen`.
+/// `NotFound`, `BadRequest`, `FailedPrecondition`; `MembersChanging` if the member list has changed since
+/// `checked_epoch`.
 pub fn set_member_role(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<SetMemberRole>,
@@ -252,12 +253,13 @@ pub fn retire_member(
     Ok(draft.finish_numbered(metadata, after.epoch, drbg))
 }
 
-/// Begins the generation for which custodians signed a recovery grant. The survivor is the only voter; members that the
-/// grant names stay as learners; all others are retired. The transaction key changes, so that keys that retired nodes
-/// kept sign nothing any more. `survivor` is the survivor's identity key.
+/// Begins the generation for which custodians signed a mandate. The survivor is the only voter; members that the
+/// mandate names stay as learners; all others are retired. The transaction key changes, so that retired nodes cannot
+/// sign with keys that they kept. `survivor` is the survivor's identity key.
 ///
 /// # Errors
-/// `BadRequest` for a recovery grant that does not follow from the newest cluster config; as for [`left_alone`].
+/// `BadRequest` for a mandate that does not follow from the newest cluster config; as for
+/// [`member_list_after_recovery`].
 pub fn succeed(
     txn_ctx: &TxnContext<'_>,
     mandate: SignedRecoveryGrant,
@@ -345,7 +347,7 @@ impl Linked {
         Linked::signed(txn_ctx, change, roster, |link| link)
     }
 
-    /// As `with`; `sign` adds another signature beside that of the transaction key.
+    /// Like `new`; `sign` adds another signature besides that of the transaction key.
     fn signed(
         txn_ctx: &TxnContext<'_>,
         change: impl FnOnce(&mut ClusterConfig),

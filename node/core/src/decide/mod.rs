@@ -104,9 +104,9 @@ pub struct TxnContext<'a> {
     pub txn_count: u64,
     /// Cluster time at that revision. All expiry rules use it.
     pub now: UnixMs,
-    /// The deciding node's own clock. Only dates shown to people use it, see [`date`].
+    /// The deciding node's own clock. It is used only for dates shown to people, see [`clamp_display_time`].
     pub clock: UnixMs,
-    /// True if most voters have the time of `clock`. It then counts even if cluster time is ahead of it.
+    /// True if the clocks of most voters agree with `clock`. It is then used even if cluster time is ahead of it.
     pub clock_confirmed: bool,
     /// For a decision that has failed with [`NEEDS_RSA_KEY`]. An RSA key takes too long to be generated here.
     pub rsa_key: Option<&'a SecretBytes>,

@@ -25,8 +25,8 @@ pub enum Named {
     Certificate(KeyHash),
 }
 
-/// The names in the next `AT_ONCE` records after `after`, or from the start; and where to continue, if there may be
-/// more.
+/// The names in the next `RECORDS_PER_PAGE` records after `after`, or from the start; and where to continue, if there
+/// may be more.
 pub fn names(
     txn_ctx: &TxnContext<'_>,
     after: Option<RecordKey>,

@@ -164,8 +164,8 @@ fn advance<A: Action<On = ObjectPath>>(
     written(txn_ctx, Draft::by(txn_ctx, permit), object, stamp, drbg)
 }
 
-/// Ends the object for its clients at once, as KMIP demands, and frees the names. The material stays for the tenant's wait, which begins
-/// at `from`; at a lower feature level it is deleted at once.
+/// Destroys the object for its clients at once, as KMIP requires, and frees its names. The material is kept for the
+/// tenant's waiting period, which begins at `from`; at a lower feature level it is deleted at once.
 pub fn destroy_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<DestroyObject>,
@@ -267,7 +267,7 @@ pub fn open_object<A: Action<On = ObjectPath>>(
 #[derive(Clone)]
 pub enum ObjectQuery {
     Named(String),
-    /// At most this many, in an order without meaning, after the page that ended there.
+    /// At most this many objects, in no meaningful order, after the page that ended at this tag.
     Page(usize, Option<[u8; 32]>),
 }
 

@@ -58,7 +58,7 @@ pub fn list_restorable_objects(
     RestorableObjectList { objects, next: None }
 }
 
-/// Up to `limit` of all tenants, with the places of their records. None for a record that cannot be read.
+/// Up to `limit` restorable objects of all tenants, with their record keys. None for a record that cannot be read.
 pub fn restorable_objects_after(
     txn_ctx: &TxnContext<'_>,
     after: Option<RecordKey>,

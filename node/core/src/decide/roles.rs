@@ -298,8 +298,8 @@ fn restrain<A: Action>(
     let before = sealed_records::read_open::<RoleBinding>(txn_ctx.view, &RoleBinding::key(identity))?;
     let before = before.map_or(RoleSet::default(), |(record, _)| record.roles);
     let loses = |kind| before.has(kind) && !roles.has(kind);
-    // An administrator who takes another's role away stays one: the permit relies on it. Only for one's own role
-    // another administrator must exist.
+    // An administrator who removes another's role remains one, because the permit has that precondition. So another
+    // administrator must exist only if the caller removes their own role.
     if loses(RoleKind::Administrator) && identity == permit.caller().identity() {
         draft.also(other_administrator(txn_ctx, identity)?);
     }

@@ -136,7 +136,7 @@ pub fn update_tenant(
     Ok(draft.finish(metadata, &bytes, policy, drbg))
 }
 
-/// Stops soon after `most`.
+/// Stops counting soon after `most` is exceeded.
 fn count(txn_ctx: &TxnContext<'_>, keys: &Collection, most: u32) -> u32 {
     let (mut count, mut after) = (0, None);
     while count <= most {

@@ -286,7 +286,7 @@ impl TestCluster {
         self.records.write(key, Some(put.value));
     }
 
-    /// Writes an open record without a transaction, as an attacker with access to the disk could.
+    /// Writes an unencrypted record without a transaction, as an attacker with access to the disk could.
     pub fn put_open(&mut self, key: RecordKey, value: Vec<u8>) {
         self.records.sequence += 1;
         self.records.write(key, Some(value));

@@ -16,7 +16,7 @@ impl LastUse {
         (time.0 / DAY_MS).try_into().unwrap_or(u32::MAX)
     }
 
-    /// The beginning of the day.
+    /// The start of the day on which this version was last used.
     pub fn of(&self, version: u32) -> Option<UnixMs> {
         self.0.get(&version).map(|day| UnixMs(u64::from(*day) * DAY_MS))
     }

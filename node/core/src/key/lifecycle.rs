@@ -44,7 +44,7 @@ impl VersionState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyPolicy {
-    /// Never changes: the seal of the material is bound to it.
+    /// Never changes: the encryption of the material is bound to it.
     pub exportable: bool,
     /// No version can be scheduled for destruction.
     pub protected: bool,
@@ -73,12 +73,13 @@ impl Rotation {
 }
 
 impl KeyRecord {
-    /// A key that cannot encrypt is never due: a new version would undo what an administrator has decided.
+    /// A key that cannot encrypt is never due, because a new version would undo an administrator's decision.
     pub fn is_rotation_due(&self, now: UnixMs) -> bool {
         self.policy.rotation.is_some_and(|rotation| rotation.next <= now) && self.encrypting().is_ok()
     }
 
-    /// True if a clock that was ahead has dated the newest version, and put the next rotation more than a period away.
+    /// True if the newest version was dated by a clock that ran ahead, so that the next rotation is more than a period
+    /// away.
     pub fn is_rotation_too_far(&self, now: UnixMs) -> bool {
         let latest = now.plus_ms(CLOCKS_APART_MS_MAX);
         self.versions.last().is_some_and(|newest| newest.created > latest)

@@ -16,10 +16,11 @@ pub struct TenantPolicy {
     /// The default for new keys, and the minimum for all.
     pub destroy_wait_ms: u64,
     pub keys_max: u32,
-    /// Counted only while `keys_max` is set: the count lets only one key of the tenant be created at a time.
+    /// Counted only while `keys_max` is set, because counting allows only one key of the tenant to be created at a
+    /// time.
     pub keys: u32,
     pub objects_max: u32,
-    /// As `keys`. Destroyed objects do not count.
+    /// Counted like `keys`. Destroyed objects do not count.
     pub objects: u32,
 }
 

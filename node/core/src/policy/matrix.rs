@@ -107,7 +107,7 @@ pub const MATRIX: &[Rule] = &[
     rule(SaveSnapshot, When::Initialized, Who::ClusterRoles(&[Operator, Administrator, Auditor])),
     rule(CreateKey, When::Open, Who::KeyManagers),
     rule(UpdateKey, When::Open, Who::KeyManagers),
-    // A program that manages a key must not undo what an administrator has stopped.
+    // A program that manages a key must not enable a key that an administrator has disabled.
     rule(EnableKey, When::Open, ADMINISTRATOR),
     rule(DisableKey, When::Open, Who::KeyManagers),
     rule(RotateKey, When::Open, Who::KeyManagers),

@@ -16,7 +16,7 @@ use data_encoding::HEXLOWER;
 use std::sync::LazyLock;
 
 const ANSWERS: &str = include_str!("known_answers.txt");
-/// Of the wrapping key. OAEP is randomized, so only the bytes after these can be compared.
+/// The modulus length of the wrapping key. OAEP is randomized, so only the bytes after it can be compared.
 const MODULUS_BYTES: usize = 512;
 
 /// Runs once in a process: the simulator and the tests open thousands of nodes.

@@ -31,7 +31,7 @@ const LINK_BYTES: usize = 32;
 /// Bytes at the end of the file: node number and signature.
 const SEAL_BYTES: usize = 8 + 64;
 
-/// The begin of a file: the length and the snapshot header.
+/// The beginning of a file: the length and the snapshot header.
 pub fn head_bytes(header: &SnapshotHeader) -> Vec<u8> {
     let mut w = Writer::default();
     w.lp(&header.to_bytes());

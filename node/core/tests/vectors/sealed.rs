@@ -119,7 +119,7 @@ fn chance_is_the_chacha20_key_stream() {
     assert_eq!(drbg(&v["seed"]).fresh::<100>().spend().as_slice(), bytes(&v["bytes"]));
 }
 
-/// The generator's own X-Wing agrees with the draft's vector (it asserts that); here the library's key pair does.
+/// `make.py` asserts that its own X-Wing matches the draft's vector. This test checks the library's key pair.
 #[test]
 fn x_wing_keys_grow_alike() {
     let v = vectors("xwing");
@@ -231,7 +231,7 @@ fn a_slot_of_an_hsm_is_made_alike() {
     assert!(made.unlock_with(&seed, &lineage(), &root().commitment(&lineage())).is_some());
 }
 
-/// Of a cluster that takes custodians and an HSM.
+/// For a cluster that needs both custodians and an HSM to open.
 #[test]
 fn halves_of_a_root_key_are_sealed_alike() {
     let (v, of_hsm, commitment) = (&vectors("halves"), vectors("hsm_slot"), root().commitment(&lineage()));
@@ -502,7 +502,7 @@ fn states_hash_alike() {
     }
 }
 
-/// Nothing else tells an independent reader what a number means.
+/// An independent implementation can learn what these numbers mean only from that page.
 #[test]
 fn the_page_has_every_table_call_and_reason() {
     let page = include_str!("../../../../docs/formats.md");

@@ -1,5 +1,5 @@
-//! What is signed, and what is sealed on its way, against the committed vectors: genesis, header link, batch, transit.
-//! See `sealed.rs` for the rest.
+//! Compares signed data and secrets in transit with the committed vectors: genesis, signed config, batch, transit. See
+//! `sealed.rs` for the rest.
 
 use claviger_core::address::Announcement;
 use claviger_core::approval::{Approval, PendingApproval};
@@ -143,8 +143,8 @@ fn mandates_are_signed_alike() {
     assert_eq!((&signed.mandate, sha256(&[&signed.custodians.to_bytes()]).0), (&mandate, array(&v["custodians"])));
     assert_eq!(signed.to_bytes(), bytes(&v["signed"]));
     let shown = share_verification::matter(&lineage(), &signed.custodians, UnixMs(1_700_000_000_000));
-    assert_eq!(shown.0, array(&v["rehearsal"]), "what the same custodians sign in a rehearsal");
-    // Each signature counts, for whoever gathers them.
+    assert_eq!(shown.0, array(&v["rehearsal"]), "what the same custodians sign in a share verification");
+    // `PendingMandate` accepts each signature.
     let mut gathering = Gathering::new(mandate, signed.custodians.clone());
     let last = signed.consents.len() - 1;
     for (n, consent) in signed.consents.iter().enumerate() {
@@ -180,7 +180,7 @@ fn approvals_are_signed_alike() {
     let who = CustodianKeys::sworn(approval.custodian.clone(), "age1c1".into(), &key);
     assert!(approval.counts(&petition, &who));
     let other = PendingApproval { nonce: [0x65; 16], ..petition.clone() };
-    assert!(!approval.counts(&other, &who), "asked for again it is another call");
+    assert!(!approval.counts(&other, &who), "another nonce makes it another call");
     let own = CustodianKeys { identity: petition.requester.clone(), ..who };
     assert!(!Approval { custodian: petition.requester.clone(), ..approval }.counts(&petition, &own));
 }

@@ -1,6 +1,7 @@
 //! The configuration: a TOML file, overridden by environment variables, and checked before the node starts.
 //!
-//! [`Config::read`] reads every setting. `deploy/clavigerd.example.toml` documents them; a test compares the two.
+//! [`DaemonConfig::parse`] reads every setting. `deploy/clavigerd.example.toml` documents them; a test compares the
+//! two.
 
 mod place;
 mod reader;
@@ -37,7 +38,7 @@ pub struct Config {
     pub tls_peers: TlsFiles,
     /// Addresses (`host:port`) of all nodes in the cluster, including this one.
     pub peers: BTreeMap<NodeId, String>,
-    /// These identities may initialize the cluster. Once it exists, its own administrators count.
+    /// These identities may initialize the cluster. Once it exists, its own role bindings apply.
     pub administrators: Vec<Identity>,
     pub unseal: Unseal,
     /// Whether unsealed nodes unseal others without custodians: `[unseal] by_peers = "clone-risk"`.
@@ -129,11 +130,11 @@ pub struct Raft {
     pub snapshot_chunk_bytes: u64,
     /// Entries always kept behind a snapshot.
     pub keep_entries: u64,
-    /// Most bytes of `keep_entries`.
+    /// Size limit for the entries of `keep_entries`, in bytes.
     pub keep_bytes: u64,
     /// Entries kept behind a snapshot while a follower lags and needs them.
     pub keep_entries_max: u64,
-    /// Most bytes of `keep_entries_max`.
+    /// Size limit for the entries of `keep_entries_max`, in bytes.
     pub keep_bytes_max: u64,
 }
 
@@ -200,7 +201,7 @@ impl Config {
     /// Reads a file and the environment's `CLAVIGERD_<SECTION>_<KEY>`.
     ///
     /// # Errors
-    /// All mistakes at once, each with its place.
+    /// All errors at once, each with its location.
     pub fn load(file: &Path) -> Result<Config, Mistakes> {
         let text = std::fs::read_to_string(file);
         let text = text.map_err(|e| Mistakes(vec![Mistake::of_file(file, format!("cannot be read: {e}"))]))?;
@@ -380,7 +381,8 @@ fn unseal(r: &mut Reader) -> Option<Unseal> {
     }
 }
 
-/// `clone-risk` names the price: a machine with a copy of a node's key and its address gets unsealed like that node.
+/// The value `clone-risk` names the risk: a machine with a copy of a node's key and its address gets unsealed like that
+/// node.
 fn by_peers(r: &mut Reader) -> Option<bool> {
     Some(r.choice("unseal", "by_peers", Some("never"), &["never", "clone-risk"])? == "clone-risk")
 }

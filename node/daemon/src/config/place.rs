@@ -1,13 +1,13 @@
-//! A mistake in the configuration, and its place.
+//! Errors in the configuration, with their locations.
 
 use std::{fmt, path::Path};
 
-/// One mistake in the configuration. It says what was expected, but never the given value, which may be a secret.
+/// One error in the configuration. It says what was expected, but never the given value, which may be a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistake {
     /// `file:line`, `file`, or the environment variable.
     pub place: String,
-    /// `section.key`; empty if the mistake concerns the whole file.
+    /// `section.key`; empty if the error concerns the whole file.
     pub key: String,
     /// What is wrong, and what was expected.
     pub what: String,
@@ -28,7 +28,7 @@ impl fmt::Display for Mistake {
     }
 }
 
-/// All mistakes, printed one a line.
+/// All errors, printed one per line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistakes(pub Vec<Mistake>);
 

@@ -150,7 +150,7 @@ impl<'a> Reader<'a> {
         self.take(section, key, None, NAME, |raw| text(raw)?.parse().ok())
     }
 
-    /// The same for an optional setting.
+    /// Like `read_name`, for an optional setting.
     pub(super) fn optional<T: FromStr>(&mut self, section: &'static str, key: &'static str) -> Option<Option<T>> {
         self.take(section, key, Some(None), NAME, |raw| text(raw)?.parse().ok().map(Some))
     }
@@ -212,7 +212,7 @@ impl<'a> Reader<'a> {
         self.refuse_free(section, key, why);
     }
 
-    /// The same in a section whose keys the operator chooses.
+    /// Like `reject_value`, in a section whose keys the operator chooses.
     pub(super) fn refuse_free(&mut self, section: &'static str, key: &str, why: &str) {
         let place = self.find(section, key).map_or_else(|| self.file.display().to_string(), |f| f.0);
         self.mistake(place, section, key, why);
@@ -223,7 +223,7 @@ impl<'a> Reader<'a> {
         self.mistakes.push(Mistake { place, key: section.to_owned(), what: why.to_owned() });
     }
 
-    /// Refuses unknown settings. Returns `value` if there was no mistake at all.
+    /// Refuses unknown settings. Returns `value` if there was no error at all.
     pub(super) fn finish<T>(mut self, value: Option<T>) -> Result<T, Mistakes> {
         self.unknown_leaves();
         self.unknown_variables();
@@ -287,7 +287,7 @@ impl<'a> Reader<'a> {
         value
     }
 
-    /// A setting's value and its place. The environment comes before the file.
+    /// A setting's value and its location. The environment overrides the file.
     fn find(&self, section: &str, key: &str) -> Option<(String, Raw)> {
         let name = variable(section, key);
         if let Some(value) = self.variables.get(&name) {

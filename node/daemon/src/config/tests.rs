@@ -28,7 +28,7 @@ fn read(text: &str, variables: &[(&str, &str)]) -> Result<Config, String> {
     Config::read(Path::new("/etc/d.toml"), text, variables).map_err(|m| m.to_string())
 }
 
-/// The mistakes in the good file after this change.
+/// The errors that the good file has after this replacement.
 fn with(old: &str, new: &str) -> String {
     assert!(GOOD.contains(old), "{old}");
     read(&GOOD.replace(old, new), &[]).expect_err(new)

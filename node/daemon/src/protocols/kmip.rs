@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// For the rest of a request that has begun, and for a response. Between requests a client may be silent as long as it likes.
+/// Timeout for the rest of a request that has begun, and for writing a response. Between requests a client may be
+/// silent as long as it likes.
 const MESSAGE_WAIT: Duration = Duration::from_secs(30);
 
 pub async fn talk(mut guest: Guest<Connection>, session: Session, in_flight: InFlight, stop: Stop) {

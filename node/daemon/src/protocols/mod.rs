@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
 
-/// Runs `talk` for each connection until `stop`; then lets requests under way finish.
+/// Runs `serve_connection` for each connection until `stop`; then lets requests under way finish.
 pub async fn serve<F: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
     config: ListenerConfig<Connection>,

@@ -76,7 +76,7 @@ async fn reply(request: Request<Incoming>, session: &Session, counted: Arc<Count
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return too_long();
     }
-    // The client would pass the answer on, in the belief that it holds only a token.
+    // Without this refusal, the client would pass the answer on, believing that it holds only a token.
     if head.headers.get("x-vault-wrap-ttl").is_some_and(|time| !time.is_empty() && time != "0") {
         return Reply::error(400, "response wrapping is not supported");
     }

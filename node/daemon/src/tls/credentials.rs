@@ -50,7 +50,7 @@ pub struct Credentials {
     pub identity: PeerCertificate,
     /// The trust domain of our peers.
     pub domain: Segment,
-    /// When each certificate expires, by its place in the configuration. For authorities: when the first one expires.
+    /// When each certificate expires, by its setting in the configuration. For authorities: when the first one expires.
     pub expiries: [(&'static str, UnixMs); 4],
     callers_verifier: Arc<dyn ClientCertVerifier>,
     peers_verifier: Arc<dyn ClientCertVerifier>,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const LOG_EVERY: Duration = Duration::from_secs(3_600);
-/// Most lines of one listener in that time.
+/// The maximum number of owners that one listener logs in that time.
 const OWNERS_MAX: usize = 1_024;
 
 #[derive(Default)]

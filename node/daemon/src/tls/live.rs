@@ -1,4 +1,5 @@
-//! Credentials that follow their files. If the files cannot be reloaded, the old credentials stay in use.
+//! Credentials that are reloaded when their files change. If the files cannot be reloaded, the old credentials stay in
+//! use.
 
 use super::{Credentials, FileMistake};
 use crate::config::Config;
@@ -47,12 +48,13 @@ impl LiveTls {
         self.current.load_full()
     }
 
-    /// How often the credentials were replaced. Read it before [`LiveTls::now`]: those are then at least as new.
+    /// How often the credentials were replaced. Read it before [`LiveTls::credentials`], so that those are at least as
+    /// new.
     pub fn generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
 
-    /// Seconds until each certificate expires, by its place in the configuration; negative afterwards.
+    /// Seconds until each certificate expires, by its setting in the configuration; negative afterwards.
     pub fn seconds_left(&self) -> [(&'static str, i64); 4] {
         let now = self.clock.now();
         let left =
@@ -63,7 +65,8 @@ impl LiveTls {
     /// Reads the files again. If that fails, the old credentials stay in use.
     ///
     /// # Errors
-    /// As [`Credentials::load`]; or the identity key is another one: that changes the member list, and is no renewal.
+    /// As [`TlsCredentials::load`]; or the identity key has changed, which needs a change of the member list and is not
+    /// a renewal.
     pub fn reload(&self) -> Result<(), FileMistake> {
         let read = self.read_again();
         self.reload_failed.store(read.is_err(), Relaxed);

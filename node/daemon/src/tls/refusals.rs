@@ -1,5 +1,5 @@
-//! Logs certificates that this node has refused, each issuer and each expired owner once: an operator finds the
-//! missing authority or the late caller, and a stranger cannot fill the log.
+//! Logs certificates that this node has refused, once for each issuer and each expired owner: an operator can find the
+//! missing authority or the expired caller, and a stranger cannot fill the log.
 
 use claviger_host::x509::CertificateFields;
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, UnixTime};
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Most lines until the certificates are reloaded.
+/// The maximum number of log lines until the certificates are reloaded.
 const TOLD_MAX: usize = 32;
 
 /// Passes certificates to another verifier, and logs what that one refuses.

@@ -61,7 +61,7 @@ fn refuses_certificates_of_anybody_else() {
     ] {
         assert_eq!(judged(&ours, &shown), [false, false], "{why}");
     }
-    assert_eq!(judged(&ours, &ours.node(2)), [true, true], "and the next good one is believed");
+    assert_eq!(judged(&ours, &ours.node(2)), [true, true], "the next good one is accepted");
 }
 
 #[test]

@@ -161,7 +161,8 @@ impl Ledger {
         Restoring::begin(parts.disk.clone(), parts.shared_state.clone(), staging).await
     }
 
-    /// Stores a recovery grant for this node, durably. The observer receives [`Fatal::Mandated`]: the next start carries it out.
+    /// Stores a mandate for this node, durably. The observer receives [`Fatal::Mandated`]: the next start carries it
+    /// out.
     ///
     /// # Errors
     /// If the disk fails, which stops the node.
@@ -180,7 +181,7 @@ impl Ledger {
         keeping.await.unwrap_or_else(|_| Err(ended()))
     }
 
-    /// The recovery grant under which this node votes alone. `None` once the generation that it allows has begun.
+    /// The mandate under which this node votes alone. `None` once the generation that it allows has begun.
     pub fn recovery_grant(&self) -> Option<SignedRecoveryGrant> {
         self.0.peers.recovery_grant().cloned()
     }
@@ -311,7 +312,7 @@ impl Parts {
     }
 }
 
-/// Runs `doing` in a task of its own, so that it completes even if the caller is dropped.
+/// Runs `work` in a task of its own, so that it completes even if the caller is dropped.
 async fn to_the_end<T: Send + 'static>(
     doing: impl Future<Output = Result<T, PinRefused>> + Send + 'static,
 ) -> Result<T, PinRefused> {

@@ -93,12 +93,12 @@ mod tests {
             (Index::default(), RecordKey::numbered(Table::AuditHead, 1), RecordKey::numbered(Table::AuditHead, 2));
         let record = Slot { version: 5, stands: Stands::Record(Digest([0; 32])) };
         index.set(key, record);
-        assert!(index.known(&key, &at(4, 9)) == Known::Changed, "what stood there before, the disk knows");
+        assert!(index.known(&key, &at(4, 9)) == Known::Changed, "only the disk knows the earlier slot");
         assert!(index.known(&key, &at(5, 10)) == Known::Slot(record));
         assert!(index.known(&other, &at(4, 9)) == Known::Nothing);
         index.set(key, Slot { version: 6, stands: Stands::Tombstone(11) });
         index.bury(&key, 12);
-        assert!(index.known(&key, &at(6, 11)) == Known::Changed, "its tombstone stood there still");
+        assert!(index.known(&key, &at(6, 11)) == Known::Changed, "its tombstone still existed then");
         assert!(index.known(&key, &at(6, 12)) == Known::Nothing);
     }
 }

@@ -274,7 +274,8 @@ impl Run<'_> {
         if turns_before.saturating_sub(txn.txn_count) > TURNS_KEPT {
             return Err(Conflict::TooOld);
         }
-        // Preconditions come before `lawful`: a config that another one has overtaken breaks those rules too, but its signer may decide again.
+        // Preconditions are checked before `is_valid_txn`: a config that lost a race against another one breaks those
+        // rules too, but its signer may decide again.
         self.hold(txn)?;
         if txn.effect == Effect::Records && !self.seated(txn) {
             return Err(Conflict::Moving);

@@ -25,7 +25,7 @@ use std::sync::Arc;
 const SOUNDNESS: &[u8] = b"l";
 /// Domain separator of [`bound_to`].
 const BESIDE_DOMAIN: &[u8] = b"claviger/v1/beside\0";
-/// Highest sequence number and `txn_count` that are accepted. No cluster gets that far, and adding one must not overflow.
+/// Highest revision and `txn_count` that are accepted. No cluster gets that far, and adding one must not overflow.
 const COUNT_MAX: u64 = 1 << 62;
 /// Pairs read at a time.
 const SCAN_PAIRS: usize = 1_024;

@@ -358,7 +358,7 @@ fn what_is_sealed_anew_keeps_its_version_and_nothing_else_is() {
     };
     assert_eq!(anew(&mut world, key, 2), "accepted 6");
     assert_eq!(world.machine.index().version(&key), 2);
-    assert_eq!(anew(&mut world, key, 2), "accepted 7", "whoever relies on it still may");
+    assert_eq!(anew(&mut world, key, 2), "accepted 7", "a precondition on the old version still holds");
     assert_eq!(anew(&mut world, gone, 5), "refused: Unlawful");
     assert_eq!(anew(&mut world, RecordKey::numbered(Table::Ticket, 3), 0), "refused: Unlawful");
     assert_eq!(anew(&mut world, open, 4), "refused: Unlawful");
@@ -458,7 +458,11 @@ fn a_roster_is_the_one_that_the_newest_link_names() {
     let said = refused(&world, Space::Records, record.to_array().to_vec(), stored);
     assert_eq!(said, "the roster is not the one that the header names");
     let alone = world.link(|h| h.roster = sha256(&[&other.to_bytes()]));
-    assert_eq!(world.apply(vec![alone]), ["refused: Unlawful"], "a link that names a roster brings it");
+    assert_eq!(
+        world.apply(vec![alone]),
+        ["refused: Unlawful"],
+        "a config that names a new member list must write it too"
+    );
     let mut both = world.link(|h| h.roster = sha256(&[&other.to_bytes()]));
     both.preconditions.push(Precondition::Exact(record, 1));
     both.puts.push(Put { key: record, value: other.to_bytes() });

@@ -76,8 +76,9 @@ impl Log {
         (cache.vote.as_ref().map(ballot), cache.durable.as_ref().map(position))
     }
 
-    /// As [`Log::reach`], but entries count too whose effects are durable in the state. A log that ends before the state has lost nothing: the
-    /// next start begins it where the state ends. Watermarks use `reach`, because they describe only the log.
+    /// As [`RaftLog::durable_progress`], but also counts entries whose effects are durable in the state. A log that
+    /// ends before the state has lost nothing: the next start begins it where the state ends. Watermarks use
+    /// `durable_progress`, because they describe only the log.
     pub fn holds(&self) -> Reach {
         let cache = self.0.cache.lock();
         (cache.vote.as_ref().map(ballot), cache.held().as_ref().map(position))
@@ -87,8 +88,9 @@ impl Log {
         self.0.cache.lock().last
     }
 
-    /// Adds to a batch, before Raft begins, that `node` votes alone from now on: a membership entry after `last`, in a new term in which the node
-    /// leads, and the vote for that. If the log does not reach `last` (`reaches`), it is cleared and begins after it.
+    /// Adds the writes to `batch` that make `node` the only voter, before Raft begins: a membership entry after `last`,
+    /// in a new term in which the node leads, and the vote for that term. Unless `log_reaches_last`, the log is cleared
+    /// and begins after `last`.
     pub fn begin_alone(last: LogId, reaches: bool, vote: Option<Vote>, node: NodeId, batch: &mut Batch) {
         let term = last.leader_id.term.max(vote.map_or(0, |vote| vote.leader_id.term)) + 1;
         let (leader_id, index) = (LeaderId { term, node_id: node.0 }, last.index + 1);
@@ -175,7 +177,8 @@ impl Log {
         self.0.cache.lock().purged
     }
 
-    /// Adds to the batch that installs a snapshot that the log begins after it, so that a crash cannot leave a gap between them.
+    /// Adds a purge up to `last` to the batch that installs a snapshot, so that a crash cannot leave a gap between
+    /// snapshot and log.
     pub fn superseded(&self, last: &LogId, batch: &mut Batch) {
         if self.purged().as_ref() < Some(last) {
             forget(last, batch);

@@ -120,7 +120,7 @@ mod tests {
     fn what_is_kept_pins_nothing_else() {
         let (mut cache, read) = (LogCache::default(), Bytes::from(vec![7; 1 << 20]));
         cache.push(Entry { log_id: id(1), payload: EntryPayload::Normal(Proposal(read.slice(..8))) }, 8);
-        assert!(read.is_unique(), "and the rest of what was read can go");
+        assert!(read.is_unique(), "the receive buffer can be freed");
         let kept = &cache.entries[&1].0.payload;
         assert!(matches!(kept, EntryPayload::Normal(Proposal(batch)) if batch[..] == [7; 8]), "{kept:?}");
     }
@@ -136,9 +136,9 @@ mod tests {
         assert_eq!((cache.durable, cache.held()), (Some(id(3)), Some(id(3))));
         cache.cut_after(Some(id(3)));
         cache.push(Entry { log_id: id(4), payload: EntryPayload::Blank }, 1);
-        assert_eq!(cache.held(), Some(id(3)), "an append that is on its way");
+        assert_eq!(cache.held(), Some(id(3)), "the append is not durable yet");
         cache.settle(5, 0);
-        assert_eq!(cache.held(), Some(id(3)), "one from before the end was cut off says nothing");
+        assert_eq!(cache.held(), Some(id(3)), "an append from before the truncation does not count");
         cache.settle(5, 1);
         assert_eq!(cache.held(), Some(id(4)));
     }

@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(
             (log.first, log.size()),
             (500, Bound { entries: 1, bytes: 3 }),
-            "a snapshot has leapt over what is between"
+            "a snapshot has skipped the entries in between"
         );
     }
 }

@@ -42,7 +42,8 @@ const CHUNK_CALL_MS: u64 = 5_000;
 const PREFIXES_TRIED_MAX: usize = 2;
 const UNREADABLE: &str = "the peer's answer cannot be read";
 
-/// Creates links. Heartbeats and snapshots have links of their own, so that none of them waits for the calls of another.
+/// Creates Raft's clients for other nodes. Heartbeats and snapshots have clients of their own, so that none of them
+/// waits for the calls of another.
 pub(crate) struct Links {
     pub peers: Arc<Peers>,
     pub log: Log,

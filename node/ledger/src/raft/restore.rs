@@ -1,6 +1,6 @@
-//! Restores a snapshot from a file on a node that belongs to no cluster. The content is verified while it is read, and written to the copy
-//! of the state that is not in use. Only a recovery grant by its custodians makes that the current state (`recovery.rs`): then it is read
-//! back and verified again.
+//! Restores a snapshot from a file on a node that belongs to no cluster. The content is verified while it is read, and
+//! written to the copy of the state that is not in use. Only a mandate of its custodians makes that the current state
+//! (`recovery.rs`): then it is read back and verified again.
 
 use super::LogId;
 use super::snapshot::space_of;
@@ -23,14 +23,14 @@ use std::fmt;
 use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 
-/// A restored snapshot that waits for a recovery grant.
+/// A restored snapshot that waits for a mandate.
 #[derive(Clone)]
 pub struct Restored {
     pub header: SnapshotHeader,
     pub chain: ConfigChain,
     /// All configs of that chain.
     pub links: Vec<SignedConfig>,
-    /// They can give the recovery grant.
+    /// The custodians who can sign the mandate.
     pub custodians: Custodians,
     /// The key slots that hold its root key.
     pub slots: Vec<KeySlot>,
@@ -46,7 +46,7 @@ pub enum RestoreFailed {
     Broken(FileBroken),
     /// This node is configured for another cluster or region.
     OtherCluster,
-    /// That cluster has no custodians who could give a recovery grant: a file opens its root key.
+    /// That cluster has no custodians who could sign a mandate: a file opens its root key.
     NoCustodians,
     Disk(DiskFailed),
 }
@@ -109,7 +109,7 @@ impl Restoring {
         Ok(())
     }
 
-    /// Call this after the last byte. The verified snapshot then waits for its recovery grant, as long as the node runs.
+    /// Call this after the last byte. The verified snapshot then waits for its mandate, as long as the node runs.
     ///
     /// # Errors
     /// If the file ends too early, or its content does not match its header.
@@ -146,8 +146,9 @@ fn pairs(chunk: SnapshotChunk) -> Result<Batch, FileBroken> {
     Ok(writes)
 }
 
-/// Makes the restored snapshot `image` the current state, as a part of `batch`. Before that, reads it back from the disk and verifies it and the
-/// recovery grant again. Returns the last entry that the snapshot covers, or `None` if it is not there.
+/// Makes the restored snapshot `image` the current state, as a part of `batch`. Before that, reads it back from the
+/// disk and verifies it and the mandate again. Returns the last entry that the snapshot covers, or `None` if it is not
+/// there.
 pub(crate) fn make_current(
     disk: &Arc<dyn Disk>,
     image: &Digest,
@@ -168,7 +169,7 @@ pub(crate) fn make_current(
     let position = Position { last: meta.last_log_id, membership: meta.last_membership };
     let last = position.last.ok_or(damaged("the restored snapshot ends nowhere"))?;
     let mut writes = Batch::default();
-    // The custodians have accepted this state with their grant, so it counts as confirmed.
+    // The custodians have accepted this state with their mandate, so it counts as confirmed.
     let state = machine.store_installed(last.index, Some(last.index), &mut writes);
     position.write(&state, &mut writes);
     batch.0.extend(new.place(writes).0);

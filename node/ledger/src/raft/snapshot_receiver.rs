@@ -251,7 +251,7 @@ impl SnapshotReceiver {
         Ok(answer)
     }
 
-    /// All parts have come. From here on, only what the disk contains counts: it may differ from what was sent.
+    /// All parts have arrived. From here on, only the content of the disk counts: it may differ from what was sent.
     async fn close(
         &self,
         staging: OwnedMutexGuard<SnapshotStaging>,
@@ -314,8 +314,8 @@ impl Piece {
     }
 }
 
-/// Runs `doing` in a task of its own, so that it completes even if the caller is dropped. Otherwise `SnapshotStaging` could miss a write that
-/// the disk has stored.
+/// Runs `work` in a task of its own, so that it completes even if the caller is dropped. Otherwise `SnapshotStaging`
+/// could miss a write that the disk has stored.
 async fn detached<T: Send + 'static>(
     doing: impl Future<Output = Result<T, Turned>> + Send + 'static,
 ) -> Result<T, Turned> {

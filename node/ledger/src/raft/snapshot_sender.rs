@@ -119,7 +119,7 @@ impl SnapshotSender {
         Ok((cutter.progress.digest == *digest).then_some(cutter))
     }
 
-    /// Begins at the last known cut that is not behind `chunks`.
+    /// Begins at the last known chunk boundary that is not after `chunks`.
     fn begin_near(self: &Arc<Self>, chunks: u64) -> Cutter {
         let cuts = self.cuts.lock();
         let known = cuts.len().min(usize::try_from(chunks).unwrap_or(usize::MAX));

@@ -284,9 +284,9 @@ mod tests {
             AppendEntriesRequest::<Types>::from_wire(request.to_wire()).is_ok()
         };
         assert!(read([3, 5]) && read([4, 4]));
-        assert!(!read([4, 3]), "they fall");
-        assert!(!read([2, 5]), "they fall behind what they follow");
-        assert!(!read([5, 6]), "they pass their leader");
+        assert!(!read([4, 3]), "the terms decrease");
+        assert!(!read([2, 5]), "a term is below that of the previous entry");
+        assert!(!read([5, 6]), "a term exceeds the leader's");
     }
 
     #[test]

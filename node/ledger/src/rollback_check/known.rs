@@ -17,7 +17,7 @@ pub(crate) type Life = [u8; 16];
 /// What is known about one node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Known {
-    /// The highest number of a start, and the `Life` of that start.
+    /// The highest number of a start, and the `StartNonce` of that start.
     pub start: Option<(u64, Life)>,
     /// The highest vote that the node gave or followed.
     pub vote: Option<Ballot>,
@@ -31,7 +31,7 @@ pub(crate) struct Known {
 /// What a disk holds now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Own {
-    /// The number of this start, and its `Life`.
+    /// The number of this start, and its `StartNonce`.
     pub start: (u64, Life),
     pub vote: Option<Ballot>,
     /// The last entry of the log.
@@ -49,8 +49,9 @@ impl Known {
         self.acknowledged = self.acknowledged.max(other.acknowledged);
     }
 
-    /// What a node accepts of another node's knowledge: nothing that it could not have seen itself. Each node reports its own starts; votes and log
-    /// positions count only as far as this node's own have come. Otherwise a node that leads for a moment could have every disk refused for ever.
+    /// The part of another node's facts that this node accepts: only what it could have seen itself. Each node reports
+    /// its own starts; votes and log positions count only up to this node's own. Otherwise a node that leads for a
+    /// moment could have every disk refused for ever.
     pub fn within(&self, vote: Option<Ballot>, last: Option<Position>) -> Known {
         let reached = |place: &Position| last.is_some_and(|last| *place <= last && place.index <= last.index);
         let given = |ballot: &Ballot| Some(*ballot) <= vote;
@@ -185,7 +186,7 @@ mod tests {
     #[test]
     fn a_disk_that_holds_everything_is_believed() {
         assert_eq!(known().lost_by(&own()), None);
-        assert_eq!(known().lost_by(&Own { start: (3, [7; 16]), ..own() }), None, "asked twice in one life");
+        assert_eq!(known().lost_by(&Own { start: (3, [7; 16]), ..own() }), None, "asked twice in one start");
         assert_eq!(Known::default().lost_by(&Own { vote: None, last: None, ..own() }), None, "nothing is known");
         let later = Own { vote: Some(by(6)), last: Some(at(4, 25)), ..own() };
         assert_eq!(known().lost_by(&later), None, "a later leader had the end cut off");
@@ -198,7 +199,7 @@ mod tests {
         assert_eq!(
             lost(Own { start: (3, [8; 16]), ..own() }),
             Some(Forgotten::Life { start: 3 }),
-            "two lives, one number"
+            "two starts with one number"
         );
         assert!(matches!(lost(Own { vote: Some(by(4)), ..own() }), Some(Forgotten::Vote { .. })));
         assert!(matches!(lost(Own { vote: None, ..own() }), Some(Forgotten::Vote { .. })));

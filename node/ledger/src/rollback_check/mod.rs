@@ -48,7 +48,7 @@ pub(crate) struct RollbackCheck {
     pub log: Log,
     pub memory: Arc<Memory>,
     pub halt: Halt,
-    /// The number of this node's start on its disk, and the `Life` of that start.
+    /// The number of this node's start on its disk, and the `StartNonce` of that start.
     pub start: (u64, Life),
     /// True once enough nodes have answered.
     pub answered: watch::Sender<bool>,
@@ -96,8 +96,8 @@ impl RollbackCheck {
         }
     }
 
-    /// Stops taking part until the node has asked again ([`RollbackCheck::ask`]). Called when the node joins a cluster, because it may have
-    /// belonged to it before.
+    /// Stops taking part in Raft until the node has asked again ([`RollbackCheck::query_members`]). Called when the
+    /// node joins a cluster, because it may have belonged to it before.
     pub fn hold_back(&self) {
         self.raft.runtime_config().elect(false);
         self.answered.replace(false);
@@ -181,7 +181,8 @@ impl RollbackCheck {
         if tell.known.len() > PRESENT_MAX {
             return Err(Turned::Unreadable);
         }
-        // Only the current leader counts: an earlier one has already told what it knew, and a confused node is not believed.
+        // Only the current leader counts: an earlier one has already sent what it knew, and a node that only thinks
+        // that it leads is ignored.
         if self.raft.metrics().borrow_watched().current_leader != Some(from.0) {
             return Ok(());
         }
@@ -278,7 +279,7 @@ mod tests {
         let (unknown, three) = (StoredMembership::default(), roster(1, &[1, 2, 3].map(|n| (n, Role::Voter))));
         assert_eq!([told(&unknown, &three, &[1]), told(&unknown, &three, &[1, 3])], [false, true]);
         assert!(told(&unknown, &roster(1, &[(1, Role::Voter)]), &[1]), "a node alone in its cluster");
-        assert!(!enough(&unknown, None, &BTreeSet::from([1])), "without a roster nobody is enough");
+        assert!(!enough(&unknown, None, &BTreeSet::from([1])), "without a member list there is no majority");
     }
 
     #[test]

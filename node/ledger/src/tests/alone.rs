@@ -1,5 +1,5 @@
-//! A node in recovery mode: when a recovery grant is carried out and when it is deleted, which frames the node answers meanwhile, and a power
-//! cut at every write on the way.
+//! A node in recovery mode: when a mandate is carried out and when it is deleted, which frames the node answers
+//! meanwhile, and a power cut at every write on the way.
 
 use super::fuse::Fuse;
 use super::{LIMIT, Rig, begun, found, idle, simulate};
@@ -34,7 +34,7 @@ const NOW_MS: u64 = 1_000_000;
 const HOUR_MS: u64 = 3_600_000;
 /// Number of transactions that a cluster has acknowledged: its init, and some more.
 const ACKNOWLEDGED: u64 = 4;
-/// Sequence number of the transaction that begins the second generation, however many were acknowledged before.
+/// Revision of the transaction that begins the second generation, however many were acknowledged before.
 const SECOND_GENERATION: u64 = (1 << 40) + 1;
 
 /// Three shares, of which two are needed.
@@ -130,7 +130,7 @@ fn agreed(matter: &Digest, custodians: &Custodians) -> Vec<Consent> {
     shares().iter().zip(&custodians.holders).take(2).map(agrees).collect()
 }
 
-/// The fields of a recovery grant that differ between tests.
+/// The fields of a mandate that differ between tests.
 pub(super) struct Given {
     pub survivor: Member,
     pub ground: Ground,
@@ -152,7 +152,7 @@ fn survivors(ledger: &Ledger) -> RecoveryGrant {
     mandate(&ledger.chain(), member(), Ground::Survivor(ledger.log_end().unwrap()))
 }
 
-/// The member list of the generation that a recovery grant begins.
+/// The member list of the generation that a mandate begins.
 fn left_behind(chain: &ConfigChain, mandate: &RecoveryGrant) -> MemberList {
     chain.roster().unwrap().left_to(&mandate.survivor, &mandate.stay)
 }
@@ -209,7 +209,7 @@ async fn saved_cluster() -> Vec<u8> {
     bytes
 }
 
-/// Restores a file, and returns a recovery grant to continue with it.
+/// Restores a file, and returns a mandate to continue with it.
 pub(super) async fn restored(ledger: &Ledger, bytes: &[u8]) -> Result<RecoveryGrant, RestoreFailed> {
     let mut restoring = ledger.restore().await?;
     restoring.feed(bytes).await?;
@@ -222,7 +222,7 @@ fn is_kept(rig: &Rig) -> bool {
     rig.disk.read(Space::Node, b"mandate").unwrap().is_some()
 }
 
-/// The node starts as before, although custodians had given it this recovery grant.
+/// Asserts that the node deletes this mandate at its next start, and starts as before.
 async fn is_forgotten(rig: &Rig, ledger: Ledger, given: RecoveryGrant) -> Ledger {
     ledger.succeed(signed(given)).await.unwrap();
     assert_eq!((rig.fatal().last(), is_kept(rig)), (Some(&Fatal::Mandated), true));
@@ -268,7 +268,7 @@ fn a_recovery_grant_is_carried_out_within_an_hour_of_its_time_and_not_a_moment_l
             assert_eq!((carried.is_some(), now), (kept, kept), "{now_ms}");
             assert_eq!(disk.read(Space::Node, b"mandate").unwrap().is_some(), kept);
             let further = opened(&disk).last().map(|last| last.index) > end.map(|end| end.index);
-            assert_eq!(further, kept, "only whoever votes alone has an entry that says so");
+            assert_eq!(further, kept, "only a carried-out mandate adds a log entry");
         }
     });
 }
@@ -281,7 +281,8 @@ fn whoever_votes_alone_goes_on_by_another_recovery_grant_whenever_that_comes() {
         let given = survivors(&ledger);
         ledger.succeed(signed(given.clone())).await.unwrap();
         let ledger = rig.restart(ledger).await;
-        // This grant has expired, but still replaces the first one: a node that votes alone cannot go back to voting with others.
+        // This mandate has expired, but still replaces the first one: a node that votes alone cannot go back to voting
+        // with others.
         let other = RecoveryGrant { nonce: [2; 16], expires: UnixMs(0), ..given };
         ledger.succeed(signed(other.clone())).await.unwrap();
         let ledger = rig.restart(ledger).await;
@@ -303,7 +304,11 @@ fn whoever_went_on_alone_once_can_be_left_alone_again() {
         let disk: Arc<dyn Disk> = rig.disk.clone();
         crate::recovery::keep(&*disk, signed(third.clone())).await.unwrap();
         let carried = crate::recovery::carry_out(&disk, NodeId(1), ours, &opened(&disk), UnixMs(NOW_MS)).await.unwrap();
-        assert_eq!((carried.0.map(|signed| signed.mandate), carried.1), (Some(third), true), "its log says so anew");
+        assert_eq!(
+            (carried.0.map(|signed| signed.mandate), carried.1),
+            (Some(third), true),
+            "the second mandate is carried out too"
+        );
     });
 }
 
@@ -437,7 +442,7 @@ fn a_recovery_grant_for_a_snapshot_is_forgotten_where_another_cluster_is_pinned(
         let ledger = rig.restart(ledger).await;
         assert_eq!((ledger.recovery_grant(), is_kept(&rig)), (None, false));
         assert_eq!(ledger.genesis(), Some(other));
-        assert_eq!(ledger.log_end(), None, "and it waits for the founding");
+        assert_eq!(ledger.log_end(), None, "and it waits for the init");
     });
 }
 
@@ -469,7 +474,7 @@ enum Cut {
     Begun,
 }
 
-/// Runs a recovery from the grant to the new generation, as far as the power lasts.
+/// Runs a recovery from the mandate to the new generation, as long as the power lasts.
 async fn goes_on(rig: &Rig, fuse: &Fuse, ledger: Ledger, given: RecoveryGrant) -> Option<()> {
     let kept = ledger.succeed(signed(given)).await;
     ledger.shutdown().await;
@@ -481,8 +486,8 @@ async fn goes_on(rig: &Rig, fuse: &Fuse, ledger: Ledger, given: RecoveryGrant) -
     begun.ok().filter(|_| !fuse.blown()).map(drop)
 }
 
-/// After the power cut, the log has one more entry only if the recovery grant was carried out. If the grant is for a snapshot, the same is true of
-/// the genesis.
+/// After the power cut, the log has one more entry only if the mandate was carried out. If the mandate is for a
+/// snapshot, the same is true of the genesis.
 fn is_whole(rig: &Rig, before: usize) {
     let log = rig.disk.scan(Space::Log, &[], None, 1_000).unwrap().len();
     let stored = rig.disk.read(Space::Node, b"mandate").unwrap();

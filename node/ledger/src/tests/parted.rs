@@ -106,7 +106,7 @@ impl TestCluster {
         self.proposes(n, Txn { puts, preconditions, ..super::idle(&ledger, number as u8) }).await;
     }
 
-    /// Custodians let a node continue alone with its current state. Another `nonce` makes another recovery grant.
+    /// Custodians let a node continue alone with its current state. Another `nonce` makes another mandate.
     async fn goes_on_alone(&self, n: u8, nonce: u8) -> Ledger {
         let ledger = self.node(n);
         let given = Given { survivor: line(n), nonce, ..Given::survivor(&ledger) };
@@ -198,8 +198,8 @@ fn whoever_has_as_long_or_a_longer_chain_of_an_older_generation_hears_that_it_ha
             assert_eq!(survivor.chain().length(), 2);
             assert_eq!(cluster.node(2).chain().length(), 1 + further);
             cluster.cut(&[3]);
-            assert_eq!(cluster.heard(2).await, [Fatal::Retired], "{further} links further");
-            assert_eq!(cluster.heard(1).await, [], "the heir goes on, whomever it has asked");
+            assert_eq!(cluster.heard(2).await, [Fatal::Retired], "{further} configs further");
+            assert_eq!(cluster.heard(1).await, [], "the survivor continues, whichever node it has asked");
         }
     });
 }
@@ -221,7 +221,7 @@ fn no_node_ends_because_of_a_rehearsal_that_it_reaches() {
                 cluster.start(n).await;
             }
             for n in 1..=3 {
-                assert_eq!(cluster.heard(n).await, [], "node {n}, {further} links further");
+                assert_eq!(cluster.heard(n).await, [], "node {n}, {further} configs further");
             }
             cluster.seals_all(1).await;
             assert_eq!(cluster.node(1).chain().generation(), 1);

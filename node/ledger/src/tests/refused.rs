@@ -113,7 +113,7 @@ fn a_membership_of_others_than_the_roster_names_is_not_appended() {
             assert!(refused.contains("not in the roster"), "{strangers:?}: {refused}");
         }
         assert_eq!((cluster.node(2).status().last_log_index, NodeId(2)), (before, cluster.node(2).status().node));
-        assert_eq!(seats(&cluster, &[1, 2, 3]).await, Ok(()), "who votes is who voted before");
+        assert_eq!(seats(&cluster, &[1, 2, 3]).await, Ok(()), "the voters are unchanged");
         assert_eq!(cluster.node(2).status().last_log_index, before + 1);
     });
 }

@@ -129,12 +129,12 @@ fn a_transfer_goes_on_where_it_was_cut_though_the_receiver_started_again() {
         let whole = two.give(&snapshot_sender, end).await.unwrap();
         assert_eq!((two.state(), two.offer(&snapshot_sender, false).await), ((0, None), Err(Turned::NotYet)));
         two.install(whole).await;
-        assert!(!two.receiver.trusted(), "nobody has borne its state out");
+        assert!(!two.receiver.trusted(), "no other node has confirmed its state");
         assert_eq!(two.state(), (21, snapshot_sender.last().map(|last| last.index)));
         same_state(&two.sender, &two.receiver);
         let two = two.restart().await;
         same_state(&two.sender, &two.receiver);
-        assert_eq!((two.held(Space::Records), two.held(Space::Machine)), (0, 0), "the old bank is empty");
+        assert_eq!((two.held(Space::Records), two.held(Space::Machine)), (0, 0), "the old state copy is empty");
         assert_eq!(two.rig.fatal(), []);
     });
 }
@@ -281,7 +281,7 @@ fn two_pictures_of_one_state_are_cut_alike_and_a_stranger_s_chain_is_not_gone_on
         let ((one, parts), (other, again)) = (two.snapshot_sender().await, two.snapshot_sender().await);
         assert_eq!(parts, again);
         let link = parts[2].1;
-        let mut cutter = other.resume(3, &link).await.unwrap().expect("the chain has that link there");
+        let mut cutter = other.resume(3, &link).await.unwrap().expect("the digest matches after three chunks");
         assert_eq!(cutter.part().unwrap(), Some(parts[3].clone()));
         assert!(one.resume(2, &link).await.unwrap().is_none(), "another place");
         assert!(one.resume(parts.len() as u64 + 9, &link).await.unwrap().is_none(), "more than there are");

@@ -41,7 +41,11 @@ fn the_last_watermark_holds_also_when_it_is_lower() {
             watermarks.record(Need::Now, || reach).await.unwrap();
         }
         let mark = found(&disk).unwrap().unwrap();
-        assert_eq!(((mark.vote, mark.last), mark.incarnation, mark.number), (at(2, 8), 1, 5), "one was no news");
+        assert_eq!(
+            ((mark.vote, mark.last), mark.incarnation, mark.number),
+            (at(2, 8), 1, 5),
+            "the repeated one was not written"
+        );
     });
 }
 

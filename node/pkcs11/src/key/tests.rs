@@ -18,9 +18,9 @@ fn locked_by_a_new_key() -> Vec<u8> {
 #[test]
 fn a_device_may_choose_the_nonce() {
     for device in ["overwrites", "zeroes", "appends"] {
-        tells_at("key::tests::with_a_nonce_of_12_bytes", Some(device));
+        tells_at("key::tests::child_locks_with_a_12_byte_nonce", Some(device));
     }
-    tells_at("key::tests::with_a_nonce_of_16_bytes", Some("none"));
+    tells_at("key::tests::child_locks_with_a_16_byte_nonce", Some("none"));
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn with_a_nonce_of_16_bytes() {
 #[test]
 fn a_device_without_gcm_wraps_by_the_number_that_it_knows() {
     for device in ["vendor-wrap", "standard-wrap"] {
-        tells_at("key::tests::with_key_wrap_alone", Some(device));
+        tells_at("key::tests::child_locks_with_key_wrap", Some(device));
     }
 }
 
@@ -50,7 +50,7 @@ fn with_key_wrap_alone() {
 
 #[test]
 fn refuses_to_make_a_key_that_does_not_unlock_what_it_locks() {
-    tells_at("key::tests::with_a_nonce_that_nobody_knows", Some("forgets"));
+    tells_at("key::tests::child_makes_no_key_if_the_device_hides_its_nonce", Some("forgets"));
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn with_a_nonce_that_nobody_knows() {
 
 #[test]
 fn what_the_first_release_locked_opens() {
-    for story in ["with_gcm_as_the_first_release", "with_key_wrap_as_the_first_release"] {
+    for story in ["child_unlocks_first_release_gcm", "child_unlocks_first_release_key_wrap"] {
         tells(&format!("key::tests::{story}"));
     }
 }

@@ -12,7 +12,7 @@ fn tells(story: &str) {
 
 #[test]
 fn a_token_keeps_the_contract_of_an_hsm() {
-    tells("with_a_new_key");
+    tells("child_checks_contract_with_a_new_key");
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn with_a_new_key() {
 
 #[test]
 fn a_key_that_can_be_taken_out_is_not_used() {
-    tells("with_a_key_that_does_not_stay");
+    tells("child_rejects_an_extractable_key");
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn with_a_key_that_does_not_stay() {
 
 #[test]
 fn a_token_may_go_and_come_back() {
-    tells("while_it_is_used");
+    tells("child_removes_and_returns_the_token");
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn no_pin_is_tried_that_could_lock_the_token() {
 
 #[test]
 fn a_wrong_pin_is_tried_once() {
-    tells("with_a_wrong_pin");
+    tells("child_tries_a_wrong_pin_once");
 }
 
 #[test]
@@ -116,5 +116,5 @@ fn with_a_wrong_pin() {
 
 #[test]
 fn a_token_is_found_beside_one_that_cannot_be_read() {
-    softhsm::tells_at("token::tests::with_a_new_key", Some("beside"));
+    softhsm::tells_at("token::tests::child_checks_contract_with_a_new_key", Some("beside"));
 }

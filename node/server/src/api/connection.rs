@@ -25,7 +25,7 @@ impl Connection {
         self.caller.as_ref().map_or(Digest([0; 32]), |caller| Digest(caller.key_hash().0))
     }
 
-    /// The answers that the client has not taken yet.
+    /// Tracks the responses that the client has not read yet.
     pub fn unread(&self) -> &Arc<Unread> {
         &self.unread
     }

@@ -1,4 +1,4 @@
-//! Checks that requests are converted correctly, whatever protobuf they were read from.
+//! Fuzz targets: checks that every request that protobuf can decode is converted correctly, or refused.
 
 use super::convert;
 use crate::audit::TailRequest;

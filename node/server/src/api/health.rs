@@ -1,4 +1,5 @@
-//! `grpc.health.v1`: services that need keys report that they serve while the node can answer them, the others always do.
+//! `grpc.health.v1`: services that need keys report SERVING only while the node can answer their calls. The other
+//! services always report SERVING.
 
 use crate::service::Service;
 use claviger_proto::v1::{
@@ -59,7 +60,8 @@ impl Health {
     }
 }
 
-/// Answers `Check` from the node's present health: after a pause of the process, the last report is out of date.
+/// Answers `Check` from the node's current health, not from the last report, which is out of date after the process was
+/// paused.
 pub(super) struct LiveHealth {
     reported: HealthService,
     service: Arc<Service>,

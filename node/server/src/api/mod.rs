@@ -73,7 +73,7 @@ impl GrpcApi {
         (ctx.confirmed_by(confirmation), req)
     }
 
-    /// As [`GrpcApi::admit`], without a confirmation: a stream cannot be signed.
+    /// As [`GrpcApi::begin_request`], without a confirmation: a stream cannot be signed.
     fn admit_stream<T>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
         let (metadata, extensions, req) = request.into_parts();
         let caller = extensions.get::<Connection>().map_or_else(|| Connection::default().caller(), Connection::caller);

@@ -19,13 +19,13 @@ impl From<CallFailed> for Status {
     }
 }
 
-/// The status of an error, with a message about this call.
+/// Converts an error to a status with the given message.
 pub(super) fn in_words(failure: &Error, words: String) -> Status {
     let (code, reason) = row(failure);
     Status::with_error_details(code, words, ErrorDetails::with_error_info(reason, DOMAIN, [] as [(String, String); 0]))
 }
 
-/// The status of an error. Its message repeats nothing that the caller sent.
+/// Converts an error to a status. Its message repeats nothing that the caller sent.
 pub(super) fn of(failure: Error) -> Status {
     let (code, reason) = row(&failure);
     // The client uses the revision to ask another node: a recovery may have left this node behind.

@@ -11,7 +11,7 @@ use futures_util::{Stream, StreamExt};
 use std::sync::Arc;
 use tonic::{Status, Streaming};
 
-/// Audit records that a tail sends before other long calls of its caller have their turn.
+/// Audit records that a tail sends before it yields to other long calls of the same caller.
 const RECORDS_IN_TURN: usize = 256;
 
 /// The audit records of a tail and, if it follows the audit log, each new one when it is written.

@@ -1,17 +1,17 @@
-//! Detects clients that do not take the answers sent to them.
+//! Detects clients that do not read the responses sent to them.
 
 use claviger_env::runtime::{self, Instant};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest time in which a client may take nothing of an answer, in milliseconds. The system of a slow reader takes
-/// megabytes at once, and then nothing until the reader has processed them.
+/// Longest time for which a client may read nothing of a response, in milliseconds. The operating system of a slow
+/// reader accepts megabytes at once, and then nothing until the reader has processed them.
 const ANSWER_MS_MAX: u64 = 30_000;
 /// The same for a stream, whose reader may pause: for example, to read a file in a pager.
 const STREAM_MS_MAX: u64 = crate::service::STREAM_IDLE_MS_MAX;
 
-/// What is being sent on a connection.
+/// Tracks the responses and stream messages that are being sent on one connection.
 #[derive(Debug)]
 pub struct Unread(Mutex<Waiting>);
 
@@ -19,18 +19,18 @@ pub struct Unread(Mutex<Waiting>);
 struct Waiting {
     answers: usize,
     pieces_of_streams: usize,
-    /// When the client last took something, or when there was something to take again.
+    /// When the client last read something, or when sending resumed.
     since: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
     Answer,
-    /// A piece of a stream, whose reader may pause.
+    /// A message of a stream, whose reader may pause.
     Stream,
 }
 
-/// Something that counts as being sent until this value is dropped.
+/// Counts one response or stream message as being sent, until this guard is dropped.
 #[derive(Debug)]
 pub struct Sending {
     to: Arc<Unread>,
@@ -46,8 +46,7 @@ impl Default for Unread {
 impl Unread {
     pub fn begin(self: &Arc<Self>, what: Sent) -> Sending {
         let mut waiting = self.0.lock();
-        // A paused stream may have waited for longer than an answer may, so the time begins again with the first
-        // answer.
+        // A paused stream may already have waited longer than a response may, so the first response restarts the timer.
         if waiting.answers + waiting.pieces_of_streams == 0 || (what == Sent::Answer && waiting.answers == 0) {
             waiting.since = runtime::now();
         }
@@ -55,7 +54,7 @@ impl Unread {
         Sending { to: self.clone(), what }
     }
 
-    /// True if there is something to take, and the client has taken nothing for too long.
+    /// True if data waits to be sent, and the client has read nothing for too long.
     pub fn is_stuck(&self) -> bool {
         let waiting = self.0.lock();
         let limit = match (waiting.answers, waiting.pieces_of_streams) {

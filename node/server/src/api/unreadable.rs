@@ -1,5 +1,5 @@
-//! Requests that are too long or cannot be decoded do not reach a handler: tonic refuses them. Here their answers get a
-//! reason, and they are recorded and counted like all other requests.
+//! Requests that are too long or cannot be decoded do not reach a handler: tonic refuses them. This module adds a
+//! reason to those refusals, and audits and counts them like all other requests.
 
 use super::{Connection, status};
 use crate::service::Service;
@@ -16,7 +16,7 @@ use tonic::server::NamedService;
 
 type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
-/// A gRPC server whose refusals of unreadable requests are replaced by the node's own.
+/// Wraps a gRPC server, and replaces tonic's refusals of malformed requests with the node's own.
 #[derive(Clone)]
 pub(super) struct Readable<S> {
     server: S,
@@ -25,7 +25,7 @@ pub(super) struct Readable<S> {
 }
 
 impl<S> Readable<S> {
-    /// `too_long` describes a request that is longer than the server takes.
+    /// `too_long` is the error text for a request above the server's size limit.
     pub fn new(server: S, service: &Arc<Service>, too_long: &'static str) -> Self {
         Readable { server, service: service.clone(), too_long }
     }
@@ -75,7 +75,7 @@ impl Future for Answering {
     }
 }
 
-/// The code of a refusal by tonic. Refusals by handlers have details.
+/// The status code, if tonic itself refused the request. Refusals by handlers differ in that they have details.
 fn unread(headers: &HeaderMap) -> Option<Code> {
     let code = Code::from_bytes(headers.get("grpc-status")?.as_bytes());
     let by_tonic = !headers.contains_key("grpc-status-details-bin");

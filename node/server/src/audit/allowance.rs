@@ -1,5 +1,6 @@
-//! Limits the audit records that a certificate can cause by calls that are refused or need no right: otherwise any holder of a certificate
-//! could fill the disk. Above the limit, similar calls share one record a second, and their answers wait for it.
+//! Limits the audit records that a certificate can cause by calls that are refused or need no right: otherwise any
+//! holder of a certificate could fill the disk. Above the limit, similar calls share one record a second, and their
+//! responses wait for that record.
 
 use super::{AuditLog, AuditLogFailed};
 use claviger_core::audit::{AuditRecord, OutcomeWord};
@@ -15,7 +16,7 @@ pub(crate) const RECORDS_AT_ONCE: u32 = 1_000;
 const RECORD_EVERY: Duration = Duration::from_millis(100);
 const REMEMBERED_MAX: usize = 4_096;
 
-/// The time until which each certificate's allowance is used up, by the clock that counts suspension.
+/// For each certificate, the time until which its allowance is used up, in boottime.
 #[derive(Default)]
 pub(crate) struct RecordAllowance(Mutex<BTreeMap<Option<KeyHash>, Duration>>);
 
@@ -47,7 +48,7 @@ impl AuditLog {
         }
     }
 
-    /// Writes the audit records of requests without an answer, because the caller is gone.
+    /// Writes the audit records of requests that get no response, because the caller has disconnected.
     pub(crate) fn write_down_late(&self, mut records: Vec<AuditRecord>, now: Duration) {
         // If the audit log cannot be written, it keeps the records and refuses the next call.
         match self.is_flood(&mut records, now) {
@@ -56,7 +57,8 @@ impl AuditLog {
         }
     }
 
-    /// True if the caller's allowance is used up. Then removes keys and revisions from the records, so that they can be merged.
+    /// Charges the records to the caller's allowance. If that is used up, returns true and removes keys and revisions
+    /// from the rate-limited records, so that they can be merged.
     pub(crate) fn is_flood(&self, records: &mut [AuditRecord], now: Duration) -> bool {
         let Some(who) = records.first().map(|record| record.key_hash) else { return false };
         let mut cheap: Vec<&mut AuditRecord> = records.iter_mut().filter(|record| is_cheap(record)).collect();
@@ -72,7 +74,7 @@ impl AuditLog {
 }
 
 /// True if the record is of a call that needs no right, or that was refused. A call that has proposed a transaction is
-/// never cheap: it may have taken effect.
+/// never rate-limited: it may have taken effect.
 fn is_cheap(record: &AuditRecord) -> bool {
     let rule = record.operation.and_then(Rule::of);
     record.txn.is_none() && (record.outcome != OutcomeWord::Ok || rule.is_some_and(|rule| rule.who == Who::Anyone))
@@ -94,7 +96,7 @@ mod tests {
 
     #[test]
     fn few_certificates_are_remembered() {
-        // Once with time between them, once all at the same time.
+        // First with the certificates 1 ms apart, then with all at the same time.
         for apart_ms in [1, 0] {
             let allowance = RecordAllowance::default();
             for n in 0..6_000_u32 {

@@ -1,5 +1,5 @@
-//! Audit records of callers who cause too many. These records are written once a second, so that those that differ only in
-//! time become one.
+//! Buffers the audit records of callers that exceed their rate limit. The buffer is written once a second, so that
+//! records that differ only in time are merged.
 
 use super::{AuditLog, AuditLogFailed, gather};
 use claviger_core::audit::AuditRecord;
@@ -7,7 +7,7 @@ use claviger_env::disk::DiskFailed;
 use claviger_env::watch;
 use parking_lot::Mutex;
 
-/// Audit records that came since the last write.
+/// Audit records that were buffered since the last write.
 #[derive(Default)]
 pub(super) struct Flood(Mutex<Option<Second>>);
 
@@ -18,7 +18,8 @@ struct Second {
 }
 
 impl AuditLog {
-    /// Keeps audit records for [`AuditLog::write_floods`]. They are written even if the returned future is dropped.
+    /// Buffers audit records for [`AuditLog::flush_flood_buffer`]. They are written even if the returned future is
+    /// dropped.
     pub fn write_with_next_second(
         &self,
         pages: Vec<AuditRecord>,
@@ -35,7 +36,7 @@ impl AuditLog {
         }
     }
 
-    /// Writes the audit records that were kept since the last call.
+    /// Writes the audit records that were buffered since the last call.
     pub fn write_floods(&self) {
         let Some(Second { pages, written }) = self.flood.0.lock().take() else { return };
         written.replace(Some(self.write_all(pages)));

@@ -1,5 +1,5 @@
-//! Writes the audit records of requests that end at the same time in one piece: each separate write costs as much as an
-//! encryption.
+//! Writes the audit records of requests that end at the same time in a single append: each separate write costs as much
+//! as an encryption.
 
 use super::{AuditLog, AuditLogFailed, gather};
 use claviger_core::audit::AuditRecord;
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The group that takes audit records now, and the number of requests that wait for this group or an earlier one.
+/// The group that accepts audit records now, and the number of requests that wait for this group or an earlier one.
 #[derive(Default)]
 pub(super) struct GroupCommit {
     current: Mutex<Arc<WriteGroup>>,
@@ -81,7 +81,7 @@ mod tests {
     use futures_util::FutureExt;
     use futures_util::future::join_all;
 
-    /// A file that counts the appends, and fails after `room` of them.
+    /// A file that counts the appends, and fails after `appends_max` of them.
     struct Counted {
         appended: AtomicUsize,
         room: usize,
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(
             (times(&audit_log).len(), file.appended.load(Ordering::Relaxed)),
             (5, 2),
-            "the next is another sheet"
+            "the next request gets a write of its own"
         );
     }
 
@@ -143,7 +143,7 @@ mod tests {
         let pages = [page(1), page(2), AuditRecord { time: UnixMs(9), ..page(1) }, change(), change()];
         join_all(pages.map(|page| audit_log.write_together(vec![page]))).await;
         let counts: Vec<_> = audit_log.last(1).iter().map(|page| (page.revision, page.count)).collect();
-        assert_eq!(counts, [(1, 2), (2, 1), (1, 1), (1, 1)], "a change has a page of its own");
+        assert_eq!(counts, [(1, 2), (2, 1), (1, 1), (1, 1)], "a change has a record of its own");
         audit_log.write_together(vec![page(1)]).await.unwrap();
         assert_eq!(times(&audit_log), [1, 2, 1, 1, 1]);
     }
@@ -156,8 +156,8 @@ mod tests {
         assert!(leaves.as_mut().now_or_never().is_none() && stays.as_mut().now_or_never().is_none());
         assert!(audit_log.responses_pending());
         drop(leaves);
-        assert_eq!(times(&audit_log), [1, 2], "whoever leaves first writes for all");
-        assert!(audit_log.responses_pending(), "one still does");
+        assert_eq!(times(&audit_log), [1, 2], "the first request that is dropped writes the whole group");
+        assert!(audit_log.responses_pending(), "one request still waits");
         stays.await.unwrap();
         assert!(!audit_log.responses_pending());
         assert_eq!(file.appended.load(Ordering::Relaxed), 1);

@@ -35,11 +35,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
-/// The newest audit records that are kept in memory, for readers of the end of the audit log.
+/// Number of the newest audit records that stay in memory, for readers that tail the audit log.
 pub const RECORDS_KEPT: usize = 1_000;
 /// A new file is begun at this size.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// Initial size of the buffer for an audit record: enough for one about one key.
+/// Initial size of the buffer for an audit record: enough for a record about one key.
 const FRAME_BYTES: usize = 512;
 /// The audit log's files are named `audit-` and ten digits.
 const PREFIX: &str = "audit-";
@@ -72,13 +72,14 @@ pub struct AuditLog {
     disk: Arc<dyn Disk>,
     writing: Mutex<Writing>,
     newest: watch::Sender<u64>,
-    /// Changes when the result of [`AuditLog::failed`] does.
+    /// Changes when the result of [`AuditLog::is_unwritable`] does.
     usable: watch::Sender<()>,
     group_commit: GroupCommit,
     flood: Flood,
     allowance: allowance::RecordAllowance,
     pub(crate) closed: Mutex<manager::ClosedRecords>,
-    /// The head that the files were last searched for, as number and hash of its audit record, and whether they had it.
+    /// Caches the last search of the files for a head: the number and hash of its audit record, and whether the files
+    /// had it.
     searched: Mutex<Option<((u64, Digest), bool)>>,
 }
 
@@ -93,11 +94,11 @@ struct Writing {
     signed: u64,
     /// Number and hash of the last audit record that a signed head covers.
     head: Option<(u64, Digest)>,
-    /// Set by a failed sync. It is then unknown what the disk holds, so nothing is written until the node restarts.
+    /// Set by a failed sync. The contents of the disk are then unknown, so nothing is written until the node restarts.
     failed: Option<DiskFailed>,
     /// Set by a failed write that left nothing on the disk. The write is tried again.
     outage: Option<Outage>,
-    /// The newest audit records, [`RECORDS_KEPT`] at most.
+    /// The newest audit records, [`RECENT_RECORDS_MAX`] at most.
     last: VecDeque<Arc<AuditRecord>>,
     intents: BTreeSet<Digest>,
 }
@@ -142,8 +143,8 @@ impl AuditLog {
         self.write_all([page])
     }
 
-    /// Writes audit records in one piece. If the disk does not take them, the caller gets the error, and they are kept
-    /// for [`AuditLog::write_again`].
+    /// Writes audit records in a single append. If the append fails, the caller gets the error, and the records are
+    /// kept for [`AuditLog::retry_unwritten`].
     pub fn write_all(&self, pages: impl IntoIterator<Item = AuditRecord>) -> Result<(), AuditLogFailed> {
         let mut writing = self.writing.lock();
         let worked = writing.outage.is_none();
@@ -164,7 +165,8 @@ impl AuditLog {
         written.map(|_| ())
     }
 
-    /// Tries again to write the kept audit records. Returns the transactions whose outcome is in the audit log by that.
+    /// Tries again to write the audit records of an outage. Returns the accepted transactions whose outcome it has
+    /// thereby written.
     pub fn write_again(&self) -> Vec<TxnId> {
         let mut writing = self.writing.lock();
         let Some(mut outage) = writing.outage.take() else { return Vec::new() };
@@ -182,7 +184,7 @@ impl AuditLog {
         closed
     }
 
-    /// Notifies when the result of [`AuditLog::failed`] changes.
+    /// Notifies when the result of [`AuditLog::is_unwritable`] changes.
     pub fn follow_usable(&self) -> watch::Receiver<()> {
         self.usable.subscribe()
     }
@@ -202,15 +204,16 @@ impl AuditLog {
         }
     }
 
-    /// Writes audit records in one piece with those of other requests that end at the same time. They are written even
-    /// if the caller stops waiting.
+    /// Writes audit records in a single append with those of other requests that end at the same time. They are written
+    /// even if the caller stops waiting.
     pub async fn write_together(&self, pages: Vec<AuditRecord>) -> Result<(), AuditLogFailed> {
         let pending = self.group_commit.join(self, pages);
         runtime::yield_now().await;
         pending.written()
     }
 
-    /// True if audit records wait for [`AuditLog::write_together`]. Their responses follow right after the write.
+    /// True if audit records wait in [`AuditLog::write_with_group_commit`]. Their responses follow right after the
+    /// write.
     pub fn responses_pending(&self) -> bool {
         self.group_commit.is_joined()
     }
@@ -295,7 +298,7 @@ impl AuditLog {
         *self.writing.lock().writer.position()
     }
 
-    /// Hashes of the intents whose accepted outcome was in the files read at start.
+    /// Hashes of the intents that the files read at startup show as accepted.
     pub fn intents(&self) -> BTreeSet<Digest> {
         self.writing.lock().intents.clone()
     }
@@ -354,8 +357,8 @@ impl Writing {
         }
     }
 
-    /// Appends audit records and returns the number of the last. If the disk does not take them, they wait for
-    /// [`AuditLog::write_again`].
+    /// Appends audit records and returns the number of the last. If the append fails, they wait for
+    /// [`AuditLog::retry_unwritten`].
     fn append(&mut self, pages: impl IntoIterator<Item = AuditRecord>) -> Result<u64, AuditLogFailed> {
         if let Some(outage) = &mut self.outage {
             pages.into_iter().for_each(|page| outage.keep(page));
@@ -411,7 +414,7 @@ fn name(file_number: u64) -> String {
     format!("{PREFIX}{file_number:010}")
 }
 
-/// Adds an audit record to those that are written in one piece. Those that differ only in time become one with a count.
+/// Adds an audit record to a batch. Records that differ only in time are merged into one with a count.
 fn gather(pages: &mut Vec<AuditRecord>, page: AuditRecord) {
     match pages.iter_mut().rev().find(|other| other.is_like(&page)) {
         Some(other) => other.count += page.count,

@@ -1,4 +1,4 @@
-//! Audit records that the disk did not take. They are kept in memory, and written once it takes them.
+//! Audit records that could not be written to the disk. They stay in memory until a write succeeds.
 
 use super::gather;
 use claviger_core::audit::{AuditRecord, OutcomeWord};
@@ -6,7 +6,7 @@ use claviger_core::error::UnavailableKind;
 use claviger_core::name::TxnId;
 use claviger_env::disk::DiskFailed;
 
-/// From this number of kept audit records on, those of calls refused as `AuditLogFull` are dropped. All others are
+/// Once this many audit records are waiting, the records of calls refused as `AuditLogFull` are dropped. All others are
 /// still kept: there are few, as calls are refused.
 const UNWRITTEN_MAX: usize = 4_096;
 

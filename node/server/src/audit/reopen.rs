@@ -1,8 +1,9 @@
 //! Reopens the audit log at a start: repairs what a crash cut off, and refuses what was changed.
 //!
-//! An audit record is durable once a sync has covered all files up to it. A crash before that may cut a file short and
-//! leave the next one. What follows the cut was never durable then, and is removed. If more than one signed head
-//! follows the cut, the audit log is refused: there is a sync between two heads, so no crash made this cut.
+//! An audit record is durable once a sync has covered all files up to it. A crash before that may truncate a file and
+//! leave the next one in place. The data after the truncation was then never durable, and is removed. If more than one
+//! signed head follows the truncation, the audit log is refused: there is a sync between two heads, so a crash cannot
+//! have caused it.
 
 use super::{AuditLogFailed, PREFIX, keep};
 use claviger_core::audit::{
@@ -16,7 +17,7 @@ use std::sync::Arc;
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Newest files that are read, at most. Fewer are begun between two syncs.
+/// Most files that are read, counted from the newest. Fewer than this are created between two syncs.
 const FILES_MAX: usize = 16;
 /// A file of this size was synced many times before the next was begun, so the files before it need not be read.
 const LONG_BYTES: u64 = 1 << 20;
@@ -157,7 +158,8 @@ impl Read {
         let file = disk.open(&name)?;
         let (mut pages, mut intents) = (VecDeque::new(), BTreeSet::new());
         let mut each = |page: AuditRecord| {
-            // Only the outcome `ok` is final. A change that was answered otherwise may have been accepted since.
+            // Only the outcome `ok` is final. A change that was answered with an error may still have been accepted
+            // later.
             intents.extend(page.intent.filter(|_| page.outcome == OutcomeWord::Ok));
             keep(&mut pages, page);
         };

@@ -12,7 +12,8 @@ const BEGINNING_BYTES: usize = 4 << 10;
 /// Files that can be removed, oldest first.
 pub struct OldFiles {
     names: Vec<String>,
-    /// Number of the last audit record in these files. The first has number 1, so this many are gone after the removal.
+    /// Number of the last audit record in these files. Numbers begin at 1, so this is also the total of removed records
+    /// after the removal.
     pub last_record: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Searches the files of the audit log. One answer reads a bounded part of them, and says where the next one continues.
+//! Searches the files of the audit log. Each call reads a bounded part of them, and returns a cursor for the next call.
 
 use super::retention::first_record;
 use super::{AuditLog, AuditLogFailed, name, reopen};
@@ -10,13 +10,13 @@ use claviger_core::time::UnixMs;
 use claviger_env::disk::Disk;
 use claviger_env::runtime;
 
-/// An answer ends after this many records, or a few more: it includes all matches of the last piece read.
+/// A page of results ends after this many records, or a few more: it includes all matches of the last piece read.
 const RECORDS_FOUND_MAX: usize = 1_000;
-/// Bytes read for one answer, at most.
+/// Most bytes read for one page of results.
 const BYTES_READ_MAX: usize = 16 << 20;
 const PIECE_BYTES: usize = 64 << 10;
-/// Records are in the order in which they were written, not of their times: a node's clock may have been set back. A
-/// search allows for this much at most.
+/// Records are ordered by when they were written, not by their timestamps: a node's clock may have been set back. A
+/// search tolerates a step back of this many milliseconds at most.
 const SET_BACK_MS: u64 = 86_400_000;
 
 /// Where a search continues.
@@ -28,7 +28,7 @@ pub struct SearchPlace {
 }
 
 impl SearchPlace {
-    /// True if this can be a place in the audit log of `node`.
+    /// True if this cursor can belong to the audit log of `node`.
     pub fn is_of(&self, node: NodeId) -> bool {
         self.inside.is_none_or(|(at, _)| at.node == node)
     }
@@ -60,7 +60,7 @@ pub struct FoundRecords {
 }
 
 impl AuditLog {
-    /// Finds the next records that match, from `place` on.
+    /// Finds the next records that match, from `cursor` on.
     ///
     /// # Errors
     /// If a file cannot be read or was changed.
@@ -81,7 +81,7 @@ impl AuditLog {
         let (mut found, mut left) = (FoundRecords::default(), BYTES_READ_MAX);
         let mut before = None;
         for number in files {
-            // If the file of `place` was removed because it was old, the search continues in the next one.
+            // If retention has removed the file of `cursor`, the search continues in the next one.
             if number < place.file {
                 continue;
             }

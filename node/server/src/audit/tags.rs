@@ -1,6 +1,6 @@
 //! Caches the tags that stand for names in audit records. A tag is an HMAC, and stays the same as long as its key.
 //!
-//! Must not contain: names of more than one opening. The cache is dropped when the node is sealed.
+//! Must not contain: names from before the node was last opened. The cache is dropped when the node is sealed.
 
 use claviger_core::audit::ResourceTag;
 use claviger_core::keyring::Keyring;
@@ -15,7 +15,7 @@ const TAGS_KEPT_MAX: usize = 16_384;
 /// The name that each tag stands for.
 pub(crate) type TagNames = BTreeMap<ResourceTag, String>;
 
-/// The tags of one opening, made with its keyring.
+/// The tags that were computed with the keyring since the node was opened.
 #[derive(Default)]
 pub(crate) struct Tags {
     keys: Kept<KeyName>,
@@ -37,7 +37,7 @@ impl<N> Default for Kept<N> {
 }
 
 impl Tags {
-    /// The tag of a key's name. `keyring` must be of the same opening.
+    /// The tag of a key's name. `keyring` must be the keyring that this cache was created for.
     pub fn of(&self, keyring: &Keyring, name: &KeyName) -> ResourceTag {
         self.keys.tag(keyring, name)
     }
@@ -47,7 +47,7 @@ impl Tags {
         self.others.tag(keyring, text)
     }
 
-    /// Empties the cache, as a new opening does.
+    /// Empties the cache, as sealing and opening the node does.
     #[cfg(test)]
     pub fn forget(&self) {
         *self.keys.0.write() = Kept::default().0.into_inner();

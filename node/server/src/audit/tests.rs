@@ -96,7 +96,7 @@ fn only_the_audit_log_that_a_head_was_signed_of_holds_it() {
     let held = |shelf: &Shelf, head: &Head| holds(&shelf.0, &key(), head).unwrap();
     for number in 1..=6 {
         let head = audit_log.head(number);
-        assert!(held(&audit_log, &head) && !held(&other, &head), "page {number}");
+        assert!(held(&audit_log, &head) && !held(&other, &head), "record {number}");
         let without = |file: u64| {
             Shelf(MemoryDisk::from_files({
                 let mut files = audit_log.0.contents();
@@ -104,8 +104,8 @@ fn only_the_audit_log_that_a_head_was_signed_of_holds_it() {
                 files
             }))
         };
-        assert_eq!(held(&without(1), &head), number > 2, "pages 1 and 2 are in the first file");
-        assert_eq!(held(&without(2), &head), number > 4, "what is before a gap is nobody's");
+        assert_eq!(held(&without(1), &head), number > 2, "records 1 and 2 are in the first file");
+        assert_eq!(held(&without(2), &head), number > 4, "records before a gap do not count");
         assert_eq!(held(&without(3), &head), number < 5);
     }
     assert!(!held(&audit_log, &Head { number: 7, ..audit_log.head(6) }));
@@ -126,7 +126,7 @@ fn a_cut_anywhere_leaves_an_audit_log_that_goes_on_and_verifies() {
                 None => continue, // not even the beginning of the first file is left
             };
             let least = 2 * (file - 1);
-            assert!((least..=least + 2).contains(&kept), "file {file} cut at {length}: {kept} pages");
+            assert!((least..=least + 2).contains(&kept), "file {file} cut at {length}: {kept} records");
             assert_eq!(shelf.pages(), kept + 1, "file {file} cut at {length}");
         }
     }
@@ -135,7 +135,7 @@ fn a_cut_anywhere_leaves_an_audit_log_that_goes_on_and_verifies() {
 #[test]
 fn a_cut_with_two_heads_behind_it_is_refused() {
     let shelf = |signed: &[u64]| Shelf::written(signed).with(1, |bytes| bytes.truncate(bytes.len() - 1));
-    assert!(reopen(&shelf(&[3]).0, &key()).is_ok(), "that page and its head were never durable");
+    assert!(reopen(&shelf(&[3]).0, &key()).is_ok(), "that record and its head were never durable");
     for signed in [[3, 4], [4, 6], [5, 6]] {
         let refused = reopen(&shelf(&signed).0, &key());
         let why = refused.err().map(|why| match why {
@@ -154,7 +154,7 @@ fn a_changed_byte_is_refused_or_cut_off_and_never_believed() {
             let shelf = whole.with(file, |bytes| bytes[at] ^= 0x10);
             if let Ok(Some(ended)) = reopen(&shelf.0, &key()) {
                 let kept = ended.at.next - 1;
-                assert!(kept <= 2 * file, "file {file} changed at {at}: {kept} pages");
+                assert!(kept <= 2 * file, "file {file} changed at {at}: {kept} records");
                 drop(ended);
                 assert_eq!(shelf.pages(), kept, "file {file} changed at {at}");
             }
@@ -177,7 +177,7 @@ fn what_finds_no_room_is_written_once_there_is_some() {
     }
     assert!(audit_log.write_again().is_empty() && audit_log.failed(), "there is no room yet");
     disk.set_full(false);
-    assert!(audit_log.write(refused).is_err(), "nothing is written before what was to be there first");
+    assert!(audit_log.write(refused).is_err(), "a new record must wait for the unwritten ones");
     assert_eq!(audit_log.write_again(), [TxnId([3; 16])]);
     assert!(!audit_log.failed());
     audit_log.write(page()).unwrap();
@@ -236,5 +236,5 @@ fn only_files_with_nothing_young_and_nothing_of_the_ledgers_head_may_go() {
     audit_log.write(page()).unwrap();
     assert_eq!(read(&disk).iter().map(|page| page.number).collect::<Vec<_>>(), [5, 6, 7]);
     drop(audit_log);
-    assert_eq!(AuditLog::on(disk, NodeId(1), &key()).unwrap().position().next, 8, "it is gone on with");
+    assert_eq!(AuditLog::on(disk, NodeId(1), &key()).unwrap().position().next, 8, "the numbering continues");
 }

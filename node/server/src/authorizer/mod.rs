@@ -19,10 +19,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Callers whose rights are cached, at most.
 const RIGHTS_KEPT_MAX: usize = 4_096;
 
-/// The hash of the certificate's key, and whether the rights were read with the sealed records open.
+/// The hash of the certificate's key, and whether the node was open when the rights were read.
 type Asker = (KeyHash, bool);
 
-/// Cached rights, and the newest sequence at which they were current. Each sequence stands for one state.
+/// Cached rights, and the newest revision at which they were current. Each revision identifies one state.
 struct Kept {
     rights: Rights,
     seen_at: AtomicU64,
@@ -121,7 +121,7 @@ impl Kept {
         self.current(view) && !buggify!("kept rights are read anew")
     }
 
-    /// Compares the records only once for each state: every accepted transaction has another sequence.
+    /// Compares the records only once for each revision: every accepted transaction has a new revision.
     fn current(&self, view: &LedgerView) -> bool {
         let sequence = view.revision().sequence;
         if self.seen_at.load(Ordering::Relaxed) == sequence || mutation!(RightsSeenOnce) {

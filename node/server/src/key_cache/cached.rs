@@ -29,16 +29,17 @@ const KEYS_FREED_IN_PLACE_MAX: usize = 10_000;
 /// Messages under one salt, at most. Each has a random nonce of 96 bits, so a repeated one is practically impossible.
 const SALT_MESSAGES_MAX: u32 = 1 << 16;
 const SALT_AGE_MAX: Duration = Duration::from_secs(1);
-/// Messages within [`SALT_AGE_MAX`] from which on they share a message key. Keeping one for every key would double the cache.
+/// From this many messages within [`SALT_AGE_MAX`] on, a key's messages share one message key. Keeping a message key
+/// for every key would double the size of the cache.
 const BUSY_MESSAGES: u32 = 4;
-/// The time in a `TxnContext` that only reads.
+/// A placeholder time for a `TxnContext` that only reads.
 const UNDATED: UnixMs = UnixMs(0);
 
-/// The cached keys of one opening. Wiped with [`Opened`] when the node is sealed.
+/// The keys that were cached since the node was opened. Wiped with [`Opened`] when the node is sealed.
 #[derive(Default)]
 pub struct KeyCache {
     kept: RwLock<Kept>,
-    /// First uses of a day that are not in the ledger yet.
+    /// Each key version's first use of the day, until that is stored in the ledger.
     uses: Mutex<KeyUses>,
 }
 
@@ -53,7 +54,7 @@ struct Kept {
 pub(super) struct Key {
     place: RecordKey,
     version: Version,
-    /// Stands for its name in the audit log.
+    /// The tag that replaces the key's name in the audit log.
     tag: ResourceTag,
     pub record: KeyRecord,
     /// Sorted by number.
@@ -86,7 +87,7 @@ impl KeyCache {
         changed.iter().filter(|place| place.table == Table::Key).for_each(|place| kept.remove(place));
     }
 
-    /// Frees the keys on another thread: a million of them take longer than an election.
+    /// Frees the keys on another thread: freeing a million keys takes longer than an election.
     pub fn forget_all(&self) {
         let kept = std::mem::take(&mut *self.kept.write());
         if kept.by_place.len() > KEYS_FREED_IN_PLACE_MAX {
@@ -102,7 +103,7 @@ impl KeyCache {
         self.kept.read().by_tag.get(tag).map(|key| key.record.name.clone())
     }
 
-    /// Up to `most` uses for the ledger. They stay here until [`KeyCache::forget_uses`].
+    /// Up to `limit` uses to store in the ledger. They stay here until [`KeyCache::mark_uses_stored`].
     pub fn uses(&self, most: usize) -> KeyUses {
         self.uses.lock().iter().take(most).map(|(version, day)| (version.clone(), *day)).collect()
     }
@@ -132,7 +133,7 @@ impl KeyCache {
         Ok(key.record.labels.iter().any(|(name, value)| (name.as_str(), value.as_str()) == label))
     }
 
-    /// The key's state at `view`. The error tells that a key is absent, so the caller's rights must be checked first.
+    /// The key's state at `view`. The error reveals that a key is absent, so the caller's rights must be checked first.
     pub(super) fn key(&self, opened: &Opened, view: &LedgerView, name: &KeyName) -> Result<Arc<Key>, Error> {
         let kept = self.kept.read().by_name.get(name).cloned();
         if let Some(key) = kept.filter(|key| view.version(&key.place) == key.version) {
@@ -157,7 +158,7 @@ impl KeyCache {
 
 impl Kept {
     fn insert(&mut self, key: &Arc<Key>) {
-        // Places are HMACs, so the neighbour is a random key.
+        // Record keys are HMACs, so evicting the neighbour evicts a random key.
         if (self.by_place.len() >= KEYS_KEPT_MAX || buggify!("the vault is full"))
             && let Some((&neighbour, _)) = self.by_place.range(key.place..).chain(&self.by_place).next()
         {
@@ -182,7 +183,7 @@ impl Key {
         self.record.decrypting(if number == 0 { self.record.primary } else { number })
     }
 
-    /// The material of a version whose state was checked. Notes the use.
+    /// The material of a version whose state was checked. Records the use.
     pub fn use_material(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<Material>, Error> {
         let (mut version, today) = (self.open(access, number)?, LastUse::day(access.view.revision().cluster_time));
         if version.used_on < today {
@@ -192,7 +193,7 @@ impl Key {
         Ok(version.material.clone())
     }
 
-    /// As [`Key::private`], and notes the use.
+    /// As [`CachedKey::private_key`], and records the use.
     pub fn use_private(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<PrivateKey>, Error> {
         self.use_material(access, number)?;
         self.private(access, number)

@@ -103,7 +103,7 @@ pub fn generate_file_key(
 /// The key of an existing stream, for a caller that decrypts by itself.
 ///
 /// # Errors
-/// Those of [`begin_opening`].
+/// Those of [`begin_stream_decryption`].
 pub fn open_message_key(
     key_access: &KeyAccess<'_>,
     permit: Permit<OpenMessageKey>,

@@ -1,5 +1,5 @@
-//! Caches keys that were used lately, and encrypts and decrypts with them. A cached key is used only while its record
-//! has the same version. So a disabled key is refused if the view was read after a read index.
+//! Caches recently used keys, and encrypts and decrypts with them. A cached key is used only while its record has the
+//! same version. So a disabled key is refused if the view was read after a read index.
 //!
 //! Must not contain: rights, audit, the network. Nothing here waits.
 
@@ -36,22 +36,22 @@ use std::time::Duration;
 
 pub struct Encrypted {
     pub ciphertext: Vec<u8>,
-    /// The key version that encrypted.
+    /// The key version that encrypted the message.
     pub version: u32,
 }
 
 pub struct Decrypted {
     pub plaintext: SecretBytes,
-    /// The key version that had encrypted.
+    /// The key version that the ciphertext was encrypted with.
     pub version: u32,
     pub is_primary: bool,
 }
 
 pub struct ReEncrypted {
     pub ciphertext: Vec<u8>,
-    /// The key version that encrypted now.
+    /// The key version of the new ciphertext.
     pub version: u32,
-    /// The key version that had encrypted before.
+    /// The key version of the old ciphertext.
     pub source_version: u32,
 }
 
@@ -65,7 +65,7 @@ pub struct KeyAccess<'a> {
     entropy: &'a dyn Entropy,
     /// The key that was used last. It stays valid, as the view does not change.
     last: RefCell<Option<Arc<Key>>>,
-    /// True on a thread that may compute for long.
+    /// True on a worker thread, where slow operations are allowed.
     on_worker: bool,
     wants_worker: Cell<bool>,
 }
@@ -94,7 +94,7 @@ pub fn encrypt(
     Ok(Encrypted { ciphertext, version })
 }
 
-/// Makes a data key of so many random bytes, and encrypts it.
+/// Generates a data key of `length_bytes` random bytes, and encrypts it.
 ///
 /// # Errors
 /// Those of [`encrypt`].

@@ -13,7 +13,7 @@ use claviger_core::policy::{
 use claviger_core::secret::SecretBytes;
 use claviger_env::entropy;
 
-/// Verifiers fetch the set often, and an RSA key is slow to open.
+/// Most versions in a public key set. Verifiers fetch the set often, and an RSA key is slow to open.
 const KEY_SET_VERSIONS_MAX: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub fn sign_version(
     Ok(Signed { signature, version })
 }
 
-/// Returns the version that has verified.
+/// Returns the key version that verified the signature.
 pub fn verify(
     access: &KeyAccess<'_>,
     permit: Permit<Verify>,
@@ -158,7 +158,7 @@ pub fn unwrap_key(
     Ok(secret.map_err(|why| InvalidRequest::BadField("wrapped_key", why))?)
 }
 
-/// Only after the transaction of the export was accepted.
+/// Call this only after the transaction of the export was accepted.
 pub fn export(
     access: &KeyAccess<'_>,
     permit: Permit<ExportKeyVersion>,

@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn a_request_is_in_the_bucket_whose_bound_it_does_not_exceed() {
         let durations = Durations::default();
-        assert!(!text_of(&durations).contains("took_bucket"), "nothing was asked for yet");
+        assert!(!text_of(&durations).contains("took_bucket"), "no request was counted yet");
         for us in [0, 100, 101, 30_000_000, 30_000_001] {
             durations.took(Operation::Encrypt, Duration::from_micros(us));
         }

@@ -1,4 +1,5 @@
-//! Calls that wait for approval by custodians: list, approve, withdraw, and set the policy. `change` decides which calls must wait.
+//! Calls that wait for approval by custodians: list, approve, withdraw, and set the policy. `commit_change` decides
+//! which calls must wait.
 
 use super::change::{ATTEMPTS_MAX, Replay, RequestStamp};
 use super::{ReadOptions, RequestContext, Service};
@@ -13,7 +14,7 @@ use claviger_core::record::Version;
 use claviger_env::entropy;
 use claviger_ledger::Proof;
 
-/// Calls per page. Even at full length they fit into one message.
+/// Pending calls per page. Even at full length they fit into one message.
 const PAGE: usize = 32;
 
 /// The pending calls, with what a custodian's tool needs to verify them.
@@ -74,7 +75,8 @@ impl Service {
         done.await.map(|((), version)| version)
     }
 
-    /// Refuses a change that still waits for approvals before any work is done for it. `change` checks the approvals again.
+    /// Refuses a change that still waits for approvals before any work is done for it. `commit_change` checks the
+    /// approvals again.
     pub(crate) async fn may_begin<A: Action<On = Cluster>>(
         &self,
         ctx: &RequestContext,

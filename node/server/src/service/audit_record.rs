@@ -14,7 +14,7 @@ pub(crate) struct Entry<'a> {
     pub operation: Operation,
     pub caller: Option<&'a Caller>,
     pub keys: &'a Keys,
-    /// The subject if it is not a key, and one detail that changes: texts of `claviger_core::audit::subject`.
+    /// The subject if it is not a key, and one changed detail. Both are texts of `claviger_core::audit::subject`.
     pub subject: Option<&'a String>,
     pub detail: Option<&'a String>,
     pub outcome: OutcomeWord,
@@ -26,7 +26,7 @@ pub(crate) struct Entry<'a> {
 const NO_KEYS: &Keys = &Keys { resource: None, destination: None };
 
 impl Entry<'_> {
-    /// An operation that succeeded without a caller of this node.
+    /// The fields for an operation that succeeded and has no caller on this node.
     fn own(operation: Operation) -> Self {
         let outcome = OutcomeWord::Ok;
         let (subject, detail) = (None, None);
@@ -77,7 +77,8 @@ impl Service {
             .map_err(|_| UnavailableReason::AuditLogFull.into())
     }
 
-    /// Records that a peer was given the root key on request. Only this node's audit log is sure to hold this.
+    /// Records that a peer asked for the root key and received it. Only this node's audit log is sure to have a record
+    /// of that.
     pub(crate) fn record_root_given(&self, key: &VerifyingKey) -> Result<(), Error> {
         let record =
             self.audit_record(&Entry { outcome: OutcomeWord::RootGiven, ..Entry::own(Operation::BeginUnseal) });

@@ -1,4 +1,4 @@
-//! Many items in one call, with one reading. Each item is authorised, answered and recorded on its own.
+//! Many items in one call, with one read view. Each item is authorized, answered and recorded on its own.
 
 use super::caller_access::CallerAccess;
 use super::crypto::{ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyUse, ReEncryptRequest};
@@ -15,8 +15,8 @@ use claviger_core::record::View;
 use claviger_core::txn::Precondition;
 
 pub const BATCH_ITEMS_MAX: usize = 100;
-/// Most bytes of all plaintexts or ciphertexts of a batch. With a hundred contexts of full length and the names, request and answer still
-/// fit into a message of 4 MiB.
+/// Most bytes of all plaintexts or ciphertexts of a batch. With a hundred contexts of full length and the names,
+/// request and answer still fit into a message of 4 MiB.
 pub const BATCH_BYTES_MAX: usize = 3 << 20;
 
 /// The items of a batch, within its limits.
@@ -28,11 +28,11 @@ pub struct BatchRequest<T> {
 pub struct Batched<T> {
     /// One for each item, in order.
     pub answers: Vec<Result<T, Error>>,
-    /// The revision that all answers rest on.
+    /// The revision that all answers reflect.
     pub sequence: u64,
 }
 
-#[allow(private_bounds, reason = "what can be asked in a batch is this room's to say")]
+#[allow(private_bounds, reason = "only this module decides which requests a batch may hold")]
 impl<T: KeyUse> BatchRequest<T> {
     /// Items that could not be parsed hold their error, and are answered with it.
     ///
@@ -82,7 +82,7 @@ impl Service {
         self.batch::<BatchReEncrypt, _>(ctx, req).await
     }
 
-    /// One reading serves all items. Its age is checked after the last item.
+    /// One read view serves all items. Its age is checked after the last item.
     async fn batch<A, U>(&self, ctx: &RequestContext, req: BatchRequest<U>) -> Result<Batched<U::Done>, Error>
     where
         A: Action<On = Cluster>,
@@ -103,7 +103,8 @@ impl Service {
                     let turns = compute_in_turns(&ctx.service, ctx.caller()?, start, ctx.time_left(), items, answer);
                     let (answers, limit);
                     (answers, items, limit) = Box::pin(turns).await;
-                    // The turns may take longer than a reading stays valid. The answers hold for the last one if nothing changed for them.
+                    // The workers may take longer than a read view stays valid. The answers are valid for the last read
+                    // view if no record that they depend on has changed.
                     reading = self.read_now(limit);
                     if self.relied_on::<A, U>(ctx, &reading, &items)? != before {
                         continue;
@@ -148,7 +149,7 @@ fn each<U: KeyUse>(access: &CallerAccess<'_>, items: &[Result<U, Error>]) -> Vec
     answers
 }
 
-/// For a mutation: every item after the first failed one fails with the same error.
+/// For a planted bug: every item after the first failed one fails with the same error.
 fn spoil<T>(answers: &mut Vec<Result<T, Error>>) {
     let bad = answers.iter().position(Result::is_err);
     if let Some((at, Err(why))) = bad.map(|at| (at, answers.swap_remove(at))) {

@@ -1,5 +1,5 @@
-//! One caller's use of keys with one reading. Each use is authorised on its own, but the caller's rights are looked up only once, since a
-//! reading does not change.
+//! One caller's use of keys with one read view. Each use is authorized on its own, but the caller's rights are looked
+//! up only once, since a read view does not change.
 
 use super::{Reading, Service};
 use crate::authorizer::CallerRights;
@@ -30,7 +30,7 @@ impl<'a> CallerAccess<'a> {
         (!self.key_access.is_ok_and(|keys| keys.wants_worker())).then_some(done)
     }
 
-    /// Authorises `A`.
+    /// Authorizes `A`.
     pub(super) fn permit<A: Action>(&self, on: A::On) -> Result<Permit<A>, Error> {
         self.standing.as_ref().map_err(Clone::clone)?.authorise(on)
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Most open chunk streams of a node. Each holds memory for as long as its caller likes.
+/// Most open chunk streams of a node. Each holds memory for as long as its caller keeps it open.
 const STREAMS_MAX: usize = 256;
 /// Most open chunk streams of one caller.
 const STREAMS_OF_CALLER_MAX: usize = 64;
@@ -23,7 +23,7 @@ const STATUSES_OF_CALLER_MAX: usize = 32;
 /// Audit log searches of one caller whose answers are not sent yet. Each keeps a thousand records in memory.
 const SEARCHES_OF_CALLER_MAX: usize = 16;
 
-/// A limit for one kind of call, per key of the callers' certificates.
+/// Limits the concurrent calls of one kind. Callers are told apart by the keys of their certificates.
 pub(crate) struct CallerLimit {
     all: Arc<Semaphore>,
     of_caller_max: usize,
@@ -33,7 +33,7 @@ pub(crate) struct CallerLimit {
 /// State that is shared by all calls of one caller, while there are any.
 pub(crate) struct OfCallers<T>(Mutex<BTreeMap<KeyHash, Weak<T>>>);
 
-/// A call within the limit, until this is dropped.
+/// A guard that counts one call towards a [`CallerLimit`] until it is dropped.
 pub(crate) struct Admitted {
     _of_caller: OwnedSemaphorePermit,
     /// None for the only call of a caller, which is admitted even if the node's limit is reached.
@@ -113,11 +113,12 @@ impl<T> Default for OfCallers<T> {
 }
 
 impl Service {
-    /// A reading for a list or a batch, once the caller is below its limit. The call counts until [`Admitted`] is dropped. The limit
-    /// applies after the read index round, so a call that waits for a distant leader delays no other.
+    /// Waits until the caller is below its limit of lists and batches, and returns a read view. The call counts until
+    /// [`Admission`] is dropped. The limit applies after the read index round, so a call that waits for a distant
+    /// leader delays no other.
     ///
     /// # Errors
-    /// The caller is not authenticated or has too many calls waiting, or no fresh reading is possible.
+    /// The caller is not authenticated or has too many calls waiting, or no fresh read view is possible.
     pub(crate) async fn long_call(
         &self,
         ctx: &RequestContext,
@@ -133,7 +134,7 @@ impl Service {
         Ok((admitted, self.read_now(limit)))
     }
 
-    /// As [`Service::long_call`] with a new reading; without a majority, with this node's own records.
+    /// As [`Service::admit_long_call`] with a linearizable read view; without a quorum, with this node's local records.
     pub(crate) async fn long_call_alone(&self, ctx: &RequestContext) -> Result<(Admitted, Reading), Error> {
         match self.long_call(ctx, ReadOptions::default()).await {
             Err(Error::Unavailable(UnavailableReason::NoQuorum | UnavailableReason::Deadline)) => {
@@ -164,13 +165,13 @@ mod tests {
         assert_eq!(take(1).err(), Some(UnavailableReason::Overloaded));
         held.extend((held.len()..STREAMS_MAX).map(|nth| take(2 + nth / STREAMS_OF_CALLER_MAX).ok().unwrap()));
         let only = take(9);
-        assert!(only.is_ok(), "a caller who has none is let in");
+        assert!(only.is_ok(), "a caller without a stream is admitted");
         assert_eq!(take(9).err(), Some(UnavailableReason::Overloaded));
         held.swap_remove(0);
         assert!(take(9).is_ok());
         drop((held, only));
         assert!(take(1).is_ok());
-        assert_eq!(streams.of_caller.0.lock().len(), 1, "who has none is forgotten");
+        assert_eq!(streams.of_caller.0.lock().len(), 1, "callers without streams are removed from the map");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! How a change is made: read, authorise, decide, propose. If a record that the decision relied on has changed meanwhile, it is decided
-//! again.
+//! How a change is made: read, authorize, decide, propose. If a record that the decision relied on has changed
+//! meanwhile, it is decided again.
 
 use super::{ReadOptions, Reading, RequestContext, Service};
 use claviger_core::codec::Canonical;
@@ -16,10 +16,11 @@ use claviger_env::{entropy, runtime};
 use claviger_ledger::{ProposeFailed, Unknown};
 use tokio::sync::oneshot;
 
-/// How often a change is decided before its caller is told that others keep changing the same records.
+/// How often a change is decided before it fails as `Contended`, because other calls keep changing the same records.
 pub(super) const ATTEMPTS_MAX: usize = 64;
 
-/// A change made here would be lost with this node's disk: for example a new key, and all data that it encrypted.
+/// Why a rehearsal node refuses changes. A change made there would be lost with its disk: for example a new key, and
+/// all data that it encrypted.
 const REHEARSAL: &str =
     "this node only rehearses a restore, and takes no changes: name the nodes of the real cluster in CLAVIGER_ADDR";
 
@@ -169,7 +170,8 @@ impl Service {
         }
     }
 
-    /// The stored result of the same call, if there is one. For callers that need it before [`Service::change`].
+    /// The stored result of an earlier call with the same idempotency key, if there is one. For callers that need it
+    /// before [`Service::commit_change`].
     pub(crate) async fn done_before<A: Action<On = Cluster>, T: Replay>(
         &self,
         ctx: &RequestContext,
@@ -184,12 +186,13 @@ impl Service {
         Ok(done)
     }
 
-    /// Makes a change for the node itself, once. False if there was a conflict; the node's periodic tasks try again.
+    /// Proposes a transaction of the node itself, once. False if there was a conflict; the node's periodic tasks try
+    /// again.
     pub(crate) async fn bookkeeping(&self, txn: Txn) -> Result<bool, Error> {
         Ok(self.commit(txn).await?.is_some())
     }
 
-    /// As [`Service::bookkeeping`], with the revision of the change.
+    /// As [`Service::try_commit_internal`], with the revision of the change.
     pub(crate) async fn commit(&self, txn: Txn) -> Result<Option<Version>, Error> {
         Ok(match self.settle(txn).await? {
             Settled::Accepted(version) => Some(version),
@@ -198,8 +201,8 @@ impl Service {
     }
 }
 
-/// Settles a transaction in a task of its own. If the caller hangs up, the change may still take effect, and the audit record must
-/// say so.
+/// Proposes a transaction and awaits its outcome in a separate task. If the caller hangs up, the change may still take
+/// effect, and the audit record must say so.
 async fn settle_even_if_abandoned(ctx: &RequestContext, txn: Txn) -> Result<Settled, Error> {
     let (service, abandoned, id) = (ctx.service.clone(), ctx.if_abandoned(), txn.id);
     let abandoned = Some(abandoned).filter(|_| !mutation!(HangUpNotFollowed));

@@ -1,12 +1,12 @@
 //! Chunk streams: encrypt or decrypt a text of any size while it passes through the node.
 //!
-//! The caller sends pieces of any size, which are cut into chunks of one size. A few chunks at a time are worked on with one reading, made
-//! after they arrived, by which the caller's rights and the key's state are checked. A chunk is sent only while that reading is fresh
-//! enough, else both are checked again. So an acknowledged revocation stops a stream at its next chunk. A stream holds no key, and only a
-//! few chunks.
+//! The caller sends pieces of any size, which are cut into chunks of one size. The node processes a few chunks at a
+//! time with one read view. It takes that view after the chunks arrived, and checks the caller's rights and the key's
+//! state in it. A chunk is sent only while that view is fresh enough; otherwise both are checked again. So an
+//! acknowledged revocation stops a stream at its next chunk. A stream holds no key, and only a few chunks.
 //!
-//! The opening call has an audit record. All chunks share one more, which counts them. It is written before the last chunk is sent, or when
-//! the stream fails.
+//! The call that opens the stream has an audit record. All chunks share a second record, which counts them. It is
+//! written before the last chunk is sent, or when the stream fails.
 
 use super::caller_access::CallerAccess;
 use super::caller_limit::Admitted;
@@ -33,7 +33,7 @@ use std::time::Duration;
 pub const PIECE_BYTES_MAX: usize = 131_072;
 /// How long a stream may go without a new piece and without an answer being read, in milliseconds.
 pub const STREAM_IDLE_MS_MAX: u64 = 300_000;
-/// Chunks that are worked on with one reading. The last piece may add a few more.
+/// Chunks that are processed with one read view. The last piece may add a few more.
 const CHUNKS_AT_ONCE: usize = 8;
 
 /// A message of the caller: first the start of the stream, then bytes.
@@ -46,7 +46,7 @@ pub struct EncryptStreamRequest {
     pub name: KeyName,
     /// Authenticated with every chunk.
     pub context: Context,
-    /// The reading reflects at least this revision.
+    /// The read view reflects at least this revision.
     pub min_revision: u64,
 }
 
@@ -56,7 +56,7 @@ pub struct DecryptStreamRequest {
     pub context: Context,
     /// The first 112 bytes of the encrypted stream. The pieces hold the rest.
     pub header: Vec<u8>,
-    /// The reading reflects at least this revision.
+    /// The read view reflects at least this revision.
     pub min_revision: u64,
 }
 
@@ -64,9 +64,9 @@ pub struct DecryptStreamRequest {
 pub trait StreamStart: Send + Sync + 'static {
     type Course: ChunkCourse + 'static;
     fn name(&self) -> &KeyName;
-    /// The reading must reflect at least this revision.
+    /// The read view must reflect at least this revision.
     fn min_revision(&self) -> u64;
-    /// Authorises the caller and begins.
+    /// Authorizes the caller and begins.
     #[doc(hidden)]
     fn begin(&self, access: &CallerAccess<'_>) -> Result<Self::Course, Error>;
 }
@@ -97,13 +97,13 @@ impl StreamStart for DecryptStreamRequest {
     }
 }
 
-/// A stream that was authorised to begin.
+/// A stream that was authorized to begin.
 pub struct Chunks<C, P> {
     service: Arc<Service>,
     caller: Caller,
     name: KeyName,
     header: StreamHeader,
-    /// The revision that the opening rests on.
+    /// The revision at which the stream was opened.
     revision: u64,
     /// The request that all chunks belong to; none once it is recorded.
     ctx: Option<RequestContext>,
@@ -119,7 +119,7 @@ pub struct Chunks<C, P> {
 }
 
 impl Service {
-    /// Reads the first piece, and authorises the stream.
+    /// Reads the first piece, and authorizes the stream.
     pub async fn open_chunks<A, P>(
         self: &Arc<Self>,
         ctx: &RequestContext,
@@ -183,12 +183,12 @@ const NOT_STARTED: Error =
     Error::InvalidRequest(InvalidRequest::BadRequest("the start of the stream in its first frame, and only there"));
 
 impl<C, P> Chunks<C, P> {
-    /// Precedes the chunks.
+    /// The stream's header, which precedes the chunks.
     pub fn header(&self) -> &StreamHeader {
         &self.header
     }
 
-    /// The revision that the opening rests on.
+    /// The revision at which the stream was opened.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -260,7 +260,7 @@ where
         }
     }
 
-    /// Checks the caller's rights and the key's state with a new reading.
+    /// Checks the caller's rights and the key's state with a new read view.
     async fn judged(&mut self) -> Result<Arc<StreamKey>, Error> {
         self.ctx().known()?;
         self.service.answered(C::CHUNK)?;
@@ -274,8 +274,8 @@ where
         Ok(key)
     }
 
-    /// Returns a chunk if the newest reading is fresh enough; otherwise checks rights and key again first. Writes the audit record before
-    /// the last chunk.
+    /// Returns a chunk if the newest read view is fresh enough; otherwise checks rights and key again first. Writes the
+    /// audit record before the last chunk.
     async fn hand_over(&mut self, chunk: SecretBytes) -> Result<SecretBytes, Error> {
         for _ in 0..ATTEMPTS_MAX {
             if self.ctx().still_stands() {
@@ -298,7 +298,7 @@ where
     /// Writes the audit record with the error, if there is none yet.
     async fn end(&mut self, why: Error) -> Error {
         let Some(ctx) = self.ctx.take() else { return why };
-        // Otherwise an old reading would replace the real error with `Overloaded`.
+        // Otherwise an old read view would replace the real error with `Overloaded`.
         ctx.rests_on_nothing();
         let closed: Result<(), Error> = ctx.close(Err(why.clone())).await.into_inner();
         closed.err().unwrap_or(why)

@@ -1,5 +1,5 @@
-//! Notices when this node's calendar leaps: when it moves more, or less, than the time that has elapsed. One bad time source sets the
-//! clocks of all voters, so their agreement does not prove that they are right.
+//! Detects jumps of this node's wall clock: it moves more, or less, than the time that has elapsed. One bad time source
+//! sets the clocks of all voters, so their agreement does not prove that they are right.
 
 use claviger_core::decide::AHEAD_MS_MAX;
 use claviger_core::time::UnixMs;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Nothing is destroyed for this long after a leap. Operators have that time to set the clocks right.
+/// Nothing is destroyed for this long after a clock jump. Operators have that time to correct the clocks.
 const DISTRUSTED_FOR: Duration = Duration::from_secs(86_400);
 /// Schedules are moved back only after the clock has been steady for this long.
 const SETTLED_AFTER: Duration = Duration::from_secs(600);
@@ -19,33 +19,33 @@ pub(crate) struct ClockWatch {
 }
 
 struct State {
-    /// Calendar minus stopwatch at the last reading, in milliseconds.
+    /// Wall clock minus boottime at the last reading, in milliseconds.
     offset_ms: i64,
     leap: Option<Leap>,
-    /// True if most voters had the same time when they were last asked, and there was no leap since.
+    /// True if most voters had the same time when they were last asked, and the clock has not jumped since.
     confirmed: bool,
 }
 
 #[derive(Clone, Copy)]
 struct Leap {
-    /// When the last one was seen, by the stopwatch.
+    /// When the last jump was seen, in boottime.
     at: Duration,
-    /// The offset before the first one.
+    /// The offset before the first jump.
     offset_before_ms: i64,
 }
 
 #[derive(Clone, Copy)]
 pub(crate) struct ClockReading {
     pub now: UnixMs,
-    /// What the calendar would show without the leaps of the last day.
+    /// What the wall clock would show without the jumps of the last day.
     pub steady: UnixMs,
-    /// Time since the last leap, if that is less than a day.
+    /// Time since the last jump, if that is less than a day.
     pub since_leap: Option<Duration>,
     pub confirmed: bool,
 }
 
 impl ClockReading {
-    /// The time that has passed by both counts.
+    /// The earlier of the wall clock with and without its jumps: both agree that this time has passed.
     pub(crate) fn earlier(&self) -> UnixMs {
         self.now.min(self.steady)
     }
@@ -61,7 +61,7 @@ impl ClockWatch {
         ClockWatch { clock, state: Mutex::new(State { offset_ms, leap: None, confirmed: false }) }
     }
 
-    /// Call it often: a leap that returns between two readings is not seen.
+    /// Call it often: a jump that is undone between two readings is not detected.
     pub(crate) fn read(&self) -> ClockReading {
         let mut state = self.state.lock();
         let (now, elapsed) = (self.clock.now(), self.clock.awake_and_asleep());

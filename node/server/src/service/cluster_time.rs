@@ -32,8 +32,8 @@ impl Service {
         if !self.differs_from_clock(before) || !self.may_ask_clocks(*asked) {
             return;
         }
-        // Without an answer from most voters, `asked` stays as it is, so that they are asked again and time is right for the first decision
-        // after the outage.
+        // If most voters do not answer, `compared_at` stays unchanged. They are then asked again, so the time is right
+        // for the first decision after the outage.
         let Some(most) = self.voter_clocks().await else { return };
         let clock = self.clock_watch.read();
         *asked = Some(self.now());
@@ -43,7 +43,7 @@ impl Service {
         if most.earliest > UnixMs(0) && clock.now.since_ms(most.earliest) > AHEAD_MS_MAX {
             tracing::warn!(clock = %clock.now, others = %most.earliest, "this node's clock is ahead of those of most voters: set it");
         }
-        // Cluster time can never go back, so it does not follow a leap at once.
+        // Cluster time can never go back, so it does not follow a clock jump at once.
         match self.ledger.move_time(most.earliest.min(clock.earlier()), self.config.leader_wait).await {
             Some(Ok(Outcome::Accepted(_))) => {
                 tracing::info!(from = %before, "cluster time had stood still, and has caught up with the clocks of most voters");
@@ -63,7 +63,8 @@ impl Service {
         asked.map(|at| self.age(at)).is_none_or(|age| age > ASK_AGAIN || since_leap.is_some_and(|since| since < age))
     }
 
-    /// When a wait for a destruction begins: by the clocks of most voters, so that a slow clock cannot shorten it.
+    /// The time at which the waiting period before a destruction begins. It follows the clocks of most voters, so that
+    /// a slow clock cannot shorten the period.
     pub(super) async fn start_of_wait(&self) -> Result<UnixMs, Error> {
         let most = self.voter_clocks().await.ok_or(UnavailableReason::NoQuorum)?;
         let clock = self.clock_watch.read();

@@ -21,7 +21,7 @@ pub struct EncryptRequest {
     pub plaintext: SecretBytes,
     /// Authenticated with the ciphertext.
     pub context: Context,
-    /// How fresh the key's state must be. Ignored in a batch, which has one reading for all items.
+    /// How fresh the key's state must be. Ignored in a batch, which has one read view for all items.
     pub read: ReadOptions,
 }
 
@@ -32,7 +32,7 @@ pub struct DecryptRequest {
     pub version: u32,
     /// The context that it was encrypted with.
     pub context: Context,
-    /// How fresh the key's state must be. Ignored in a batch, which has one reading for all items.
+    /// How fresh the key's state must be. Ignored in a batch, which has one read view for all items.
     pub read: ReadOptions,
 }
 
@@ -48,14 +48,14 @@ pub struct ReEncryptRequest {
     pub destination: Option<KeyName>,
     /// The context for the new ciphertext, if it is another one.
     pub new_context: Option<Context>,
-    /// How fresh the state of the keys must be. Ignored in a batch, which has one reading for all items.
+    /// How fresh the state of the keys must be. Ignored in a batch, which has one read view for all items.
     pub read: ReadOptions,
 }
 
-/// A use of keys that needs no transaction: rights and the keys' state are checked with one reading.
+/// A use of keys that needs no transaction: rights and the keys' state are checked with one read view.
 pub(crate) trait KeyUse: Send + Sync + 'static {
     type Done: Send + 'static;
-    /// The operation that it is authorised and recorded as.
+    /// The operation that it is authorized and recorded as.
     const OPERATION: Operation;
     fn keys(&self) -> Keys;
     /// Size of the plaintext or ciphertext.
@@ -63,7 +63,7 @@ pub(crate) trait KeyUse: Send + Sync + 'static {
     /// Size of the contexts.
     fn context_bytes(&self) -> usize;
     fn read(&self) -> ReadOptions;
-    /// Authorises and computes. The caller must check the reading's age before it sends the result.
+    /// Authorizes and computes. The caller must check the read view's age before it sends the result.
     fn attempt(&self, access: &CallerAccess<'_>) -> Result<Self::Done, Error>;
 }
 
@@ -139,13 +139,13 @@ impl KeyUse for ReEncryptRequest {
 }
 
 impl Service {
-    /// Also returns the revision that the answer rests on.
+    /// Also returns the revision that the answer reflects.
     pub async fn encrypt(&self, ctx: &RequestContext, req: EncryptRequest) -> Result<(Encrypted, u64), Error> {
         ctx.is_about(req.keys());
         self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
     }
 
-    /// Also returns the revision that the answer rests on.
+    /// Also returns the revision that the answer reflects.
     pub async fn decrypt(&self, ctx: &RequestContext, req: DecryptRequest) -> Result<(Decrypted, u64), Error> {
         ctx.is_about(req.keys());
         self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
@@ -158,8 +158,8 @@ impl Service {
         self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
     }
 
-    /// Reads, and lets `work` authorise and compute; repeats that if the reading became too old meanwhile. The keys must already be
-    /// noted in `ctx`.
+    /// Takes a read view, and lets `work` authorize and compute; repeats that if the view became too old meanwhile. The
+    /// keys must already be set in `ctx`.
     pub(super) async fn use_keys<T: Send + 'static>(
         &self,
         ctx: &RequestContext,
@@ -178,7 +178,8 @@ impl Service {
         Err(UnavailableReason::Overloaded.into())
     }
 
-    /// Runs `work` in place, or on a worker if it turns out to be slow. Gives it back, with the reading that it has used.
+    /// Runs `work` inline, or on a worker if it turns out to be slow. Returns its output, `work` itself, and the read
+    /// view that it used.
     async fn compute<T, W>(
         &self,
         ctx: &RequestContext,
@@ -203,7 +204,7 @@ impl Service {
         .await
     }
 
-    /// Access to the keys with this reading; `Sealed` if the node is sealed.
+    /// Access to the keys with this read view; `Sealed` if the node is sealed.
     pub(super) fn key_access<'a>(&'a self, reading: &'a Reading) -> Result<KeyAccess<'a>, Error> {
         Ok(KeyAccess::new(reading.opened()?, &reading.view, reading.taken_at, &*self.env.entropy))
     }

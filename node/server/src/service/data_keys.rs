@@ -99,13 +99,13 @@ impl KeyUse for MessageKeyRequest {
 }
 
 impl Service {
-    /// Also returns the revision that the answer rests on.
+    /// Also returns the revision that the answer reflects.
     pub async fn generate_data_key(&self, ctx: &RequestContext, req: DataKeyRequest) -> Result<(DataKey, u64), Error> {
         ctx.is_about(req.keys());
         self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
     }
 
-    /// For a new stream or an existing one. Also returns the revision that the answer rests on.
+    /// For a new stream or an existing one. Also returns the revision that the answer reflects.
     pub async fn message_key(
         &self,
         ctx: &RequestContext,
@@ -115,7 +115,7 @@ impl Service {
         self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
     }
 
-    /// For a new stream whose key depends on its context. Also returns the revision that the answer rests on.
+    /// For a new stream whose key depends on its context. Also returns the revision that the answer reflects.
     pub async fn file_key(
         &self,
         ctx: &RequestContext,
@@ -123,7 +123,7 @@ impl Service {
     ) -> Result<(StreamMessageKey, u64), Error> {
         ctx.is_about(req.keys());
         self.answered(ctx.operation())?;
-        // A new cluster reaches the level in a moment. During an upgrade only one call waits for it.
+        // A new cluster reaches the feature level in a moment. During an upgrade only one call waits for it.
         if !self.has_older_members.load(Ordering::Relaxed)
             && self.await_level(FeatureLevel::BOUND_STREAMS).await.is_err()
         {

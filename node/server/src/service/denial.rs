@@ -10,7 +10,7 @@ impl Service {
     /// Names the caller, what it asked for, and the right or role that this needs.
     pub(super) fn denial(&self, caller: &Caller, operation: Operation, keys: &Keys) -> String {
         let (who, view, opened) = (caller.identity(), self.ledger.view(), self.seal.opened().ok());
-        // Only a denied certificate does not get this permit.
+        // Every caller gets this permit, unless its certificate is denied.
         let permit = self.authorizer.authorise::<GetSealStatus>(caller, Cluster, &view, opened.as_deref());
         if matches!(permit, Err(Error::Denied)) {
             let key = caller.key_hash();

@@ -5,7 +5,8 @@ use claviger_core::error::UnavailableReason;
 use claviger_core::policy::SealView;
 use std::time::Duration;
 
-/// Pause between two probes while they succeed. With `FRESH_FOR` for the probe itself, a failure is known after 2.5 s.
+/// Pause between two probes while they succeed. With `READ_VIEW_AGE_MAX` for the probe itself, a failure is known after
+/// 2.5 s.
 pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// How long a caller waits for the cluster while the probe fails. gRPC clients that ignore health checks then try the next node.
 const WAIT_WHILE_FAILING: Duration = Duration::from_millis(250);

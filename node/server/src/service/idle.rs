@@ -1,4 +1,5 @@
-//! Drops a stream whose caller neither sends nor reads for too long, so that it frees its place. The next poll returns the error.
+//! Drops a stream whose caller neither sends nor reads for too long, so that it no longer counts towards the limits.
+//! The next poll returns the error.
 
 use claviger_core::error::Error;
 use claviger_env::runtime::{self, Instant, JoinHandle};
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 type Inner<T> = Pin<Box<dyn Stream<Item = Result<T, Error>> + Send>>;
 
-/// Since when the stream waits for its caller; none while it does not.
+/// The instant since which the stream has been waiting for its caller; none while it is not waiting.
 #[derive(Clone)]
 pub(crate) struct Touched(Arc<Mutex<Option<Instant>>>);
 
@@ -24,7 +25,7 @@ impl Touched {
         *self.0.lock() = Some(runtime::now());
     }
 
-    /// The stream does not wait for its caller until it is touched again.
+    /// Stops the timer until the next reset: the stream is not waiting for its caller.
     pub(crate) fn rest(&self) {
         *self.0.lock() = None;
     }
@@ -34,7 +35,7 @@ impl Touched {
     }
 }
 
-/// A stream that is dropped if it is not touched for too long. Must be created inside a running runtime.
+/// A stream that is dropped if it is idle for too long. Must be created inside a running runtime.
 pub(crate) struct Watched<T> {
     shared: Arc<Mutex<Shared<T>>>,
     touched: Touched,
@@ -106,7 +107,7 @@ impl<T> Stream for Watched<T> {
 impl<T> Drop for Watched<T> {
     fn drop(&mut self) {
         self.watch.abort();
-        // The watch task may keep `shared` alive a little longer.
+        // The watchdog task may keep `shared` alive a little longer.
         let inner = self.shared.lock().inner.take();
         drop(inner);
     }

@@ -1,4 +1,4 @@
-//! The items of a batch, for its audit records: equal items share a record, and every item is in one.
+//! The items of a batch, for its audit records: equal items share a record, and every item is counted in one record.
 
 use claviger_core::audit::OutcomeWord;
 use claviger_core::name::KeyName;

@@ -14,8 +14,8 @@ pub struct ImportRequest {
     pub key: ImportKeyRequest,
     pub wrapping_key: KeyName,
     pub wrapped: Vec<u8>,
-    /// Makes the request's stamp, with a fingerprint in place of the wrapped key. A call that waits for approvals is stored for
-    /// months, and must count as the same when the key is wrapped again.
+    /// Makes the idempotency key, with a fingerprint in place of the wrapped key. A call that waits for approvals is
+    /// stored for months, and must count as the same call when the key is wrapped again.
     pub request: Box<dyn FnOnce([u8; 32]) -> Result<RequestStamp, Error> + Send>,
 }
 
@@ -39,7 +39,7 @@ impl Service {
             key_cache::unwrap_key(access.key_access()?, permit, req.key.algorithm, &req.wrapped)
         });
         let (secret, _) = unwrapped.await?;
-        // The answer rests on the change, which may take longer than that reading stays valid.
+        // The answer depends on the change, not on that read view, which may expire before the change ends.
         ctx.rests_on_nothing();
         let fingerprint = self.seal.opened()?.keyring.fingerprint(&secret);
         self.change(ctx, req.name, (req.request)(fingerprint)?, |txn_ctx, permit, stamp, drbg| {
@@ -48,7 +48,7 @@ impl Service {
         .await
     }
 
-    /// Also returns the revision that the answer rests on.
+    /// Also returns the revision that the answer reflects.
     pub async fn export_key_version(&self, ctx: &RequestContext, req: ExportRequest) -> Result<(Exported, u64), Error> {
         ctx.about(&req.name);
         ctx.changes(vec![subject::version(Some(req.version))]);

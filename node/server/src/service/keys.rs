@@ -110,14 +110,14 @@ impl Service {
         Ok((key, version))
     }
 
-    /// Gives a signing key a next version.
+    /// Adds the next version to a signing key, without making it the primary one.
     pub async fn prepare_key_version(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyAt, Error> {
         ctx.about(&req.name);
         self.generating::<PrepareKeyVersion>(ctx, req.name, None, req.request, decide::prepare_key_version).await
     }
 
-    /// Makes a change that generates a version. An RSA key is generated only once the change has passed all other checks.
-    /// `algorithm`: that of a new key.
+    /// Commits a change that generates a key version. An RSA key is generated only once the change has passed all other
+    /// checks. `algorithm` is set for a new key.
     async fn generating<A: Action<On = KeyName>>(
         &self,
         ctx: &RequestContext,
@@ -140,7 +140,7 @@ impl Service {
         .await
     }
 
-    /// A rotation period may also be 0.
+    /// Checks that both periods are within their limits. A rotation period may also be 0.
     pub(super) fn check_periods(
         &self,
         rotation_ms: Option<u64>,
@@ -172,8 +172,8 @@ impl Service {
         Ok((key.ok_or(InvalidRequest::NotFound)?, reading.sequence(), decide::read_last_use(&txn_ctx, permit.key())?))
     }
 
-    /// True if the key has [`DERIVED_LABEL`]. False if it is absent or hidden from the caller: its use is then refused anyway. This
-    /// authorises nothing, so this node's own records are good enough if they have the key.
+    /// True if the key has [`DERIVED_LABEL`]. False if it is absent or hidden from the caller: its use is then refused
+    /// anyway. This authorizes nothing, so this node's own records are good enough if they have the key.
     pub async fn is_derived(&self, ctx: &RequestContext, name: &KeyName) -> Result<bool, Error> {
         let look = || -> Result<bool, Error> {
             let (opened, view) = (self.seal.opened()?, self.ledger.view());
@@ -191,7 +191,7 @@ impl Service {
     }
 
     pub async fn list_keys(&self, ctx: &RequestContext, req: ListRequest) -> Result<KeyPage, Error> {
-        // A later page needs a current reading: an older one may lack the key that the page token names.
+        // A later page needs a current read view: an older one may lack the key that the page token names.
         let allow_stale_ms = if req.after.is_some() { 0 } else { req.read.allow_stale_ms };
         let (_admitted, reading) = self.long_call(ctx, ReadOptions { allow_stale_ms, ..req.read }).await?;
         let permit = self.permit::<ListKeys>(ctx.caller()?, req.tenant, &reading)?;
@@ -206,7 +206,8 @@ impl Service {
     }
 }
 
-/// New labels replace all old ones. Setting an unrelated label must not end a key's need for a context.
+/// New labels replace all old ones. Setting an unrelated label must not drop [`DERIVED_LABEL`], which makes the key
+/// require a context.
 fn check_keeps_derived(txn_ctx: &TxnContext<'_>, name: &KeyName, new: &Labels) -> Result<(), Error> {
     let derived = |labels: &Labels| {
         labels.iter().find(|(name, _)| name.as_str() == DERIVED_LABEL).map(|(_, value)| value.as_str() == "true")

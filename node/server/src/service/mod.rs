@@ -1,5 +1,6 @@
-//! The service of a node: it reads the replicated records, authorises the caller, acts, and writes the audit record. `api` only translates;
-//! `unsealer` opens and seals the node, `membership` changes the members, and `audit` looks after the audit log.
+//! The service of a node: it reads the replicated records, authorizes the caller, acts, and writes the audit record.
+//! `api` only translates; `unsealer` opens and seals the node, `membership` changes the members, and `audit` maintains
+//! the audit log.
 //!
 //! Must not contain: gRPC, the callers' protobuf types, TLS.
 
@@ -78,8 +79,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
-/// An answer is discarded if its read index round began longer ago than this, and a new round is made. So after a key is disabled, a
-/// request that came before is answered with it for at most two seconds.
+/// An answer is discarded if its read index round began longer ago than this, and a new round is made. So after a key
+/// is disabled, an earlier request can use it for at most two seconds.
 const FRESH_FOR: Duration = Duration::from_secs(2);
 const LEVEL_WAIT: Duration = Duration::from_secs(1);
 /// The largest `allow_stale_ms` that a caller can ask for; larger values are lowered to it.
@@ -93,12 +94,12 @@ pub struct ReadOptions {
     pub allow_stale_ms: u32,
 }
 
-/// How long a request may wait for a fresh reading.
+/// How long a request may wait for a fresh read view.
 #[derive(Clone, Copy)]
 pub(crate) struct Patience {
-    /// For a leader that a majority follows, and for each step in applying the log.
+    /// The limit for finding a leader that a majority follows, and for each step in applying the log.
     leader: Duration,
-    /// In total.
+    /// The limit for the whole wait.
     whole: Duration,
 }
 
@@ -115,7 +116,7 @@ pub struct Service {
     pub(crate) workers: Workers,
     /// Notified by a call that needs a higher feature level.
     pub(crate) level_wanted: Arc<tokio::sync::Notify>,
-    /// True once a call for a file's key has waited for a higher feature level in vain.
+    /// True once a `GenerateFileKey` call has timed out waiting for a higher feature level.
     pub(crate) has_older_members: AtomicBool,
     /// Open chunk streams.
     pub(crate) streams: CallerLimit,
@@ -138,12 +139,12 @@ pub struct Service {
 pub(crate) struct Reading {
     pub(crate) view: LedgerView,
     pub(crate) opened: Option<Arc<Opened>>,
-    /// By the clock that counts suspension.
+    /// When the view was taken, in boottime.
     pub(crate) taken_at: Duration,
     limit: AgeLimit,
 }
 
-/// How old a reading may be when its answer is sent.
+/// How old a read view may be when its answer is sent.
 #[derive(Clone, Copy)]
 pub(crate) struct AgeLimit {
     /// When its read index round began.
@@ -152,7 +153,7 @@ pub(crate) struct AgeLimit {
 }
 
 impl AgeLimit {
-    /// True if the answer may still be sent at `now`, by the clock that counts suspension.
+    /// True if the answer may still be sent at `now`, in boottime.
     pub(crate) fn covers(&self, now: Duration) -> bool {
         now.saturating_sub(self.confirmed_at) <= self.good_for || mutation!(AnswerGrownOld)
     }
@@ -173,7 +174,7 @@ impl Reading {
         self.limit
     }
 
-    /// The revision that answers made from this reading report.
+    /// The revision that answers computed from this read view report.
     pub(crate) fn sequence(&self) -> u64 {
         self.view.revision().sequence
     }
@@ -181,7 +182,7 @@ impl Reading {
 
 impl Service {
     /// Waits until this node's records are as fresh as `read` asks. For the node's own work; callers' requests use
-    /// [`RequestContext::reading`].
+    /// [`RequestContext::await_read_view`].
     pub(crate) async fn reading(&self, read: ReadOptions) -> Result<Reading, Error> {
         let whole = self.config.request_wait;
         self.freshness(read, Patience { leader: whole, whole }).await.map(|limit| self.read_now(limit))
@@ -251,20 +252,21 @@ impl Service {
         self.env.clock.awake_and_asleep().saturating_sub(since)
     }
 
-    /// Authorises `A` by the records of a reading.
+    /// Authorizes `A` by the records of a read view.
     pub(crate) fn permit<A: Action>(&self, caller: &Caller, on: A::On, reading: &Reading) -> Result<Permit<A>, Error> {
         self.authorizer.authorise(caller, on, &reading.view, reading.opened.as_deref())
     }
 
-    /// Authorises a cluster operation before any work is done for the caller. A change is authorised once more when it is decided.
+    /// Authorizes a cluster operation before any work is done for the caller. A change is authorized once more when it
+    /// is decided.
     pub(crate) async fn admitted<A: Action<On = Cluster>>(&self, ctx: &RequestContext) -> Result<Reading, Error> {
         let reading = ctx.reading(ReadOptions::default()).await?;
         drop(self.permit::<A>(ctx.caller()?, Cluster, &reading)?);
         Ok(reading)
     }
 
-    /// As [`Service::admitted`]; without a majority, authorises by the roles that this node knows. For calls that operators need in an
-    /// outage and that disclose no key.
+    /// As [`Service::authorize_cluster_call`], but without a quorum it authorizes by this node's local roles. For calls
+    /// that operators need in an outage and that disclose no key.
     pub(crate) async fn admitted_alone<A: Action<On = Cluster>>(&self, ctx: &RequestContext) -> Result<Reading, Error> {
         let reading = self.or_alone(ctx.reading(ReadOptions::default()).await)?;
         drop(self.permit::<A>(ctx.caller()?, Cluster, &reading)?);

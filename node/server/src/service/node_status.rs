@@ -29,18 +29,18 @@ pub struct NodeView {
     pub location: Option<Segment>,
     /// Its entry in the newest member list, once the cluster is initialized.
     pub line: Option<Member>,
-    /// True if it votes, by Raft's membership on the node that is asked; none if it is not in it.
+    /// True if it is a voter in Raft's membership as this node knows it; none if it is not in that membership.
     pub votes: Option<bool>,
     /// The log index up to which its log matches the leader's. Known only if the leader is asked.
     pub matched: Option<u64>,
     /// Its own report, if it answered in time.
     pub said: Option<peer::StatusResponse>,
-    /// True if it answers, but refuses to talk to this node.
+    /// True if the node is reachable, but refuses calls from this node.
     pub refuses: bool,
 }
 
 impl NodeView {
-    /// True if it answers and can take part. A voter with a wiped disk answers, but cannot vote.
+    /// True if the node answers and can take part in Raft. A voter with a wiped disk answers, but cannot vote.
     pub(crate) fn takes_part(&self) -> bool {
         // A node that has just joined has heard a leader, and so has a term.
         let wiped = |said: &peer::StatusResponse| {

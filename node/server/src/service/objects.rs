@@ -33,9 +33,9 @@ impl Replay for ObjectRecord {
 }
 
 impl Service {
-    /// For a protocol without tenants: the only one in which the caller has rights to objects, or the one of them that it names. A name
-    /// that is no tenant's is ignored, because many clients must send one. This authorises nothing, so this node's own records are good
-    /// enough if they give an answer.
+    /// Chooses the tenant for a protocol without tenants: the only tenant in which the caller has rights to objects, or
+    /// the one among several that `named` selects. A name that belongs to no tenant is ignored, because many clients
+    /// must send one. This authorizes nothing, so this node's local records are good enough if they give an answer.
     pub async fn object_tenant(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
         self.answered(ctx.operation())?;
         let choose = || {
@@ -83,7 +83,7 @@ impl Service {
         note_new_object(ctx, &req.tenant, registered.await)
     }
 
-    /// Drawn before the decision, so that the audit record inside the transaction names the object.
+    /// Draws the ID before the decision, so that the audit record inside the transaction names the object.
     fn new_object_id(&self, ctx: &RequestContext, tenant: &Segment) -> ObjectId {
         let id = ObjectId(entropy::drbg(&*self.env.entropy).fresh().spend());
         ctx.concerns(ObjectPath { tenant: tenant.clone(), id }.to_string());
@@ -132,7 +132,8 @@ impl Service {
     ) -> Answer<ObjectRecord> {
         ctx.concerns(path.to_string());
         self.change(ctx, path, request, |txn_ctx, permit, stamp, drbg| {
-            // The latest of these, so that a slow clock cannot shorten the wait. Asking the voters takes a second if one is silent.
+            // Takes the latest of these times, so that a slow clock cannot shorten the wait. The voters are not asked:
+            // that takes a second if one is silent.
             let from = txn_ctx.now.max(txn_ctx.clock).max(self.clock_watch.read().steady);
             decide::destroy_object(txn_ctx, permit, from, stamp, drbg)
         })
@@ -253,7 +254,8 @@ impl Service {
     }
 }
 
-/// A refused request has made no object, and a repeated one has made it before, with another id.
+/// Corrects the subject of the audit record: a refused request created no object, and a repeated request created it
+/// earlier, with another ID.
 fn note_new_object(ctx: &RequestContext, tenant: &Segment, answer: Answer<ObjectRecord>) -> Answer<ObjectRecord> {
     match &answer {
         Ok((object, _)) => ctx.concerns(object.path.to_string()),

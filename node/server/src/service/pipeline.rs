@@ -1,9 +1,9 @@
-//! A stream of items from one caller. Items that arrive together share one reading, made after they arrived. Each item is authorised, done
-//! and recorded on its own.
+//! A stream of items from one caller. Items that arrive together share one read view, taken after they arrived. Each
+//! item is authorized, executed and audited on its own.
 //!
-//! Items are worked on only while gRPC asks for the next answer, a few at a time; an answer that became too old before it was sent is
-//! computed again. So a caller that stops reading stops its stream, and the stream costs no more than its limits. No key is held between
-//! two answers.
+//! Items are processed only while gRPC asks for the next answer, a few at a time; an answer that became too old before
+//! it was sent is computed again. So a caller that stops reading stops its stream, and the stream costs no more than
+//! its limits. No key is held between two answers.
 
 mod gather;
 mod room;
@@ -67,19 +67,19 @@ pub enum PipelineDone {
 pub struct PipelineAnswer {
     pub id: u64,
     pub operation: Operation,
-    /// Its audit record is written.
+    /// The result. Its audit record is already written.
     pub outcome: ItemOutcome,
 }
 
-/// The result of an item, and the revision that it rests on.
+/// The result of an item, and the revision that it reflects.
 pub type ItemOutcome = Audited<Result<(PipelineDone, u64), Error>>;
 
-/// The right to open a stream, for one caller.
+/// Proof that this caller may open a pipeline.
 pub struct Pipeline {
     caller: Caller,
 }
 
-/// An item that this node holds.
+/// An item that was received and waits to be computed.
 struct Item {
     id: u64,
     req: Box<PipelineRequest>,
@@ -93,7 +93,7 @@ struct Item {
 struct Group {
     items: VecDeque<Item>,
     read: ReadOptions,
-    /// The result of their shared reading. An error is the answer to each item.
+    /// The result of their shared read index round. If it is an error, each item is answered with it.
     limit: Result<AgeLimit, Error>,
     readings: usize,
 }
@@ -110,24 +110,24 @@ struct Through {
 /// Items of one group that were computed together, and the rest of the group.
 type Answered = (Vec<Through>, Group);
 
-/// The answers of a stream. The stream ends without an error when the caller has sent its last item, else with the error that ended it,
-/// after the answers to items under way.
+/// The answers of a pipeline. The stream ends without an error when the caller has sent its last item. Otherwise it
+/// answers the items under way, and then returns the error that ended it.
 struct Answers<S> {
     service: Arc<Service>,
     caller: Caller,
     /// None once no more input is accepted.
     items: Option<Pin<Box<S>>>,
-    /// Groups that arrived while others were under way. One reading serves them all once those are answered.
+    /// Groups that arrived while others were under way. One read view serves them all once those are answered.
     come: Vec<Group>,
     gather: Gather,
-    /// Groups that wait for their reading.
+    /// Groups that wait for their read view.
     reading: FuturesUnordered<BoxFuture<'static, Group>>,
-    /// Groups that have their reading.
+    /// Groups that have their read view.
     read: VecDeque<Group>,
     answering: Option<BoxFuture<'static, Answered>>,
     done: VecDeque<Through>,
     room: Room,
-    /// When the caller last took an answer, while others wait.
+    /// Runs from when the caller last took an answer, while other answers wait.
     read_at: Touched,
     /// True if an answer was returned since gRPC last had to wait for one. gRPC takes all available answers before it sends them, so they
     /// are sent once it waits again.
@@ -243,8 +243,8 @@ impl Service {
         Arrival { came: self.now(), seal: self.seal_view() }
     }
 
-    /// True if the caller may no longer open streams, by the records that this node has applied. They are at least as new as those by which
-    /// an item was just denied.
+    /// True if the caller may no longer open pipelines, according to the records that this node has applied. These are
+    /// at least as new as the records that just denied an item.
     fn shuts_out(&self, caller: &Caller) -> bool {
         let (view, opened) = (self.ledger.view(), self.seal.opened().ok());
         let leave = self.authorizer.authorise::<MayPipeline>(caller, Cluster, &view, opened.as_deref());
@@ -255,14 +255,14 @@ impl Service {
 /// When items arrived, and this node's seal state then: shared by all items that are received at once.
 #[derive(Clone, Copy)]
 struct Arrival {
-    /// By the clock that counts suspension.
+    /// In boottime.
     came: Duration,
     seal: SealView,
 }
 
 impl Arrival {
-    /// Refuses what can be refused without a reading, before the item waits for a quorum that may not exist. The seal state is checked
-    /// again with the reading.
+    /// Makes the checks that need no read view, before the item waits for a quorum that may not exist. The seal state
+    /// is checked again with the read view.
     fn may_begin(&self, ctx: &RequestContext, req: &PipelineRequest) -> Result<(), Error> {
         ctx.known()?;
         req.refused().map_or(Ok(()), Err)?;
@@ -357,7 +357,7 @@ impl<S> Answers<S>
 where
     S: Stream<Item = Result<PipelineItem, Error>>,
 {
-    /// Receives what has arrived, as far as the limits allow. Readings begin after that.
+    /// Receives the items that have arrived, as far as the limits allow. Their read index rounds begin afterwards.
     fn take_in(&mut self, cx: &mut Context<'_>) {
         if self.items.is_some() && self.stopping.poll_unpin(cx).is_ready() {
             return self.end_with(UnavailableReason::Stopping.into());
@@ -377,8 +377,8 @@ where
         }
     }
 
-    /// Begins one reading for all items that have arrived, once earlier ones are answered: a reading costs the same for one item and for
-    /// many.
+    /// Begins one read index round for all items that have arrived, once earlier ones are answered: a round costs the
+    /// same for one item and for many.
     fn read_together(&mut self, cx: &mut Context<'_>) {
         let busy = !self.reading.is_empty() || !self.read.is_empty() || self.answering.is_some();
         let come: usize = self.come.iter().map(|group| group.items.len()).sum();
@@ -406,7 +406,7 @@ where
         (read, Item { id, req, ctx, bytes, times })
     }
 
-    /// Items that ask for the same freshness share a reading; items refused without one do not wait.
+    /// Items that ask for the same freshness share a read view; items refused without one do not wait.
     fn join(&mut self, read: ReadOptions, item: Item, arrival: Arrival) {
         if let Err(why) = arrival.may_begin(&item.ctx, &item.req) {
             return self.refuse(why, read, item);
@@ -425,7 +425,7 @@ where
         }
     }
 
-    /// Accepts no more input. The caller is told the first reason.
+    /// Accepts no more input. The caller receives the first error.
     fn end_with(&mut self, why: Error) {
         self.items = None;
         self.end.get_or_insert(why);
@@ -452,7 +452,7 @@ where
         self.answering = None;
         self.done.extend(through);
         if !rest.items.is_empty() {
-            // The group has made progress, so the rest may have as many new readings.
+            // The group has made progress, so its remaining items get the full number of read attempts again.
             rest.readings = 0;
             self.read.push_front(rest);
         }

@@ -20,22 +20,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long after the answer a mutation writes the audit record.
+/// For a planted bug: how long after the answer the audit record is written.
 const RECORD_LATE: Duration = Duration::from_millis(100);
-/// How long the simulator delays an answer: longer than any reading stays valid.
+/// How long the simulator delays an answer: longer than any read view stays valid.
 const HELD_UP: Duration = Duration::from_secs(5);
-/// A call is answered this long before the caller's deadline, so that the caller receives the reason; by half of the caller's time at most.
-/// Our own client stops waiting 100 ms before the deadline that it sends.
+/// A call is answered this long before the caller's deadline, so that the caller receives the reason. The margin is at
+/// most half of the caller's timeout. Our own client stops waiting 100 ms before the deadline that it sends.
 const EARLIER: Duration = Duration::from_millis(300);
 
-/// A request without an answer yet. If it is dropped (the caller left, or its deadline passed), it is recorded with the outcome `Deadline`;
-/// or, if it has proposed a change, with the outcome of that.
+/// A request that has no answer yet. If it is dropped (the caller left, or its deadline passed), it is audited with the
+/// outcome `Deadline`; or, if it has proposed a change, with the outcome of that change.
 pub struct RequestContext {
     pub(super) service: Arc<Service>,
     operation: Operation,
     caller: Result<Caller, Unauthenticated>,
     notes: Mutex<Notes>,
-    /// When it arrived, by the clock that counts suspension. None where the caller decides how long it takes.
+    /// When the request arrived, in boottime. None if the caller decides how long it takes.
     came: Option<Duration>,
     /// When it must be answered. None if the caller sent no deadline.
     due: Option<Instant>,
@@ -43,7 +43,7 @@ pub struct RequestContext {
     closed: bool,
 }
 
-/// What is learned while the request is served.
+/// The facts that are collected while the request is served.
 #[derive(Default)]
 struct Notes {
     keys: Keys,
@@ -54,9 +54,10 @@ struct Notes {
     /// Chunks of a stream that were sent.
     chunks: u64,
     proposed: Option<(TxnId, Digest)>,
-    /// The key or subject of that transaction. A node that is sealed before it writes the record could no longer name it.
+    /// The key or subject of the proposed transaction. It is kept because a node that is sealed before it writes the
+    /// audit record can no longer compute the tag.
     proposed_resource: Option<ResourceTag>,
-    /// Takes over the request if it is dropped: the task that learns the outcome of its transaction.
+    /// Hands the request, if it is dropped, to the task that awaits the outcome of its transaction.
     successor: Option<oneshot::Sender<RequestContext>>,
     revision: u64,
     rests_on: Option<AgeLimit>,
@@ -93,13 +94,13 @@ impl<T> Audited<T> {
 
 /// One of several requests that were computed together.
 pub(crate) struct Made<T> {
-    /// Its audit record is written by [`RequestContext::close_together`].
+    /// Its audit record is written by [`RequestContext::audit_batch`].
     pub ctx: Box<RequestContext>,
     pub answer: Result<T, Error>,
 }
 
 impl<T> Made<T> {
-    /// Why the answer may no longer be sent, if so, and when that was checked. Check this last.
+    /// Checks whether the answer may still be sent, and returns the time of that check too. Call this last.
     pub(crate) fn overtaken(&self) -> Last {
         let now = self.ctx.service.now();
         Last { now, overtaken: self.ctx.overtaken_at(now) }
@@ -119,7 +120,7 @@ impl<T> Made<T> {
         }
     }
 
-    /// The answer to send, or the error found by the last check.
+    /// The answer to send, or the error that the final check found.
     pub(crate) fn hand_over(self, last: Last) -> Audited<Result<T, Error>> {
         debug_assert!(self.ctx.closed, "no page, no answer");
         let written = OutcomeWord::of(&self.answer);
@@ -187,7 +188,7 @@ impl Service {
         }
     }
 
-    /// By the clock that counts suspension.
+    /// Monotonic time that also counts while the machine is suspended.
     pub(crate) fn now(&self) -> Duration {
         self.env.clock.awake_and_asleep()
     }
@@ -206,7 +207,7 @@ impl RequestContext {
         self
     }
 
-    /// The call as approvals and security keys see it.
+    /// Describes the call for the checks of approvals and security keys.
     pub(super) fn requested<'a>(
         &'a self,
         operation: Operation,
@@ -215,7 +216,7 @@ impl RequestContext {
         Ok(Requested { by: self.caller()?.identity(), operation, asked, confirmation: self.confirmation.as_deref() })
     }
 
-    /// For the node's own work: it gets an audit record only if it is closed, and none if it is dropped.
+    /// For the node's own work: the request gets an audit record only if it is finished, and none if it is dropped.
     pub(crate) fn optional(mut self) -> Self {
         self.closed = true;
         self
@@ -233,12 +234,12 @@ impl RequestContext {
         self.freshness(read).await.map(|limit| self.service.read_now(limit))
     }
 
-    /// As [`RequestContext::reading`], but returns only how old an answer may become.
+    /// As [`RequestContext::await_read_view`], but returns only how old an answer may become.
     pub(super) async fn freshness(&self, read: ReadOptions) -> Result<AgeLimit, Error> {
         self.service.answered(self.operation)?;
         let patience = Patience { whole: self.time_left(), ..self.service.patience() };
         let limit = self.service.freshness(read, patience).await?;
-        // `GenerateFileKey` also has an answer for lower levels.
+        // `GenerateFileKey` also works at lower feature levels.
         if self.operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE && self.operation != Operation::GenerateFileKey
         {
             Box::pin(self.service.await_level(self.operation.feature_level())).await?;
@@ -263,7 +264,7 @@ impl RequestContext {
         self.caller.as_ref().map_err(|why| Error::Unauthenticated(*why))
     }
 
-    /// The message in place of "it does not exist" and "the name is taken", where the call is about keys.
+    /// For a call about keys: a message for `NotFound` or `AlreadyExists` that names the keys.
     pub(crate) fn names_key(&self, refused: &InvalidRequest) -> Option<String> {
         let notes = self.notes.lock();
         match (refused, &notes.keys.resource, &notes.keys.destination) {
@@ -280,32 +281,32 @@ impl RequestContext {
         self.operation
     }
 
-    /// Notes the key that the request is about.
+    /// Sets the key that the request is about.
     pub fn about(&self, name: &KeyName) {
         self.is_about(Keys::one(name));
     }
 
-    /// Notes the subject of a request that is not about a key: a text of [`claviger_core::audit::subject`].
+    /// Sets the subject of a request that is not about a key: a text of [`claviger_core::audit::subject`].
     pub(crate) fn concerns(&self, subject: String) {
         self.notes.lock().subject = Some(subject);
     }
 
-    /// Notes what the request changes of its subject, in texts of the same module.
+    /// Sets what the request changes in its subject, as texts of [`claviger_core::audit::subject`].
     pub(crate) fn changes(&self, details: Vec<String>) {
         self.notes.lock().details = details;
     }
 
-    /// Notes the keys that the request is about.
+    /// Sets the keys that the request is about.
     pub(crate) fn is_about(&self, keys: Keys) {
         self.notes.lock().keys = keys;
     }
 
-    /// Notes the items of a batch: each is in an audit record, whatever the outcome of the call.
+    /// Sets the items of a batch. Each is counted in an audit record, whatever the outcome of the call.
     pub(crate) fn holds(&self, items: Items) {
         self.notes.lock().items = items;
     }
 
-    /// Notes the outcome of each item, in order.
+    /// Sets the outcome of each item, in order.
     pub(crate) fn items_came_to(&self, outcomes: impl Iterator<Item = OutcomeWord>) {
         self.notes.lock().items.came_to(outcomes);
     }
@@ -315,17 +316,17 @@ impl RequestContext {
         self.notes.lock().chunks += 1;
     }
 
-    /// True if an answer made from the newest reading may be sent now.
+    /// True if an answer made from the newest read view may be sent now.
     pub(crate) fn still_stands(&self) -> bool {
         self.overtaken().is_none()
     }
 
-    /// Notes the revision that the answer reflects.
+    /// Sets the revision that the answer reflects.
     pub fn reflects(&self, revision: u64) {
         self.notes.lock().revision = revision;
     }
 
-    /// Notes the reading that the answer was made from. If it becomes too old, the answer is not sent.
+    /// Sets the read view that the answer was computed from. If the view becomes too old, the answer is not sent.
     pub(crate) fn rests_on(&self, reading: &Reading) {
         let mut notes = self.notes.lock();
         notes.revision = reading.sequence();
@@ -333,7 +334,7 @@ impl RequestContext {
         notes.with_keys = reading.opened.is_some();
     }
 
-    /// Notes that the answer discloses nothing: it cannot become too old.
+    /// Clears the read view, for an answer that discloses nothing: such an answer cannot become too old.
     pub(crate) fn rests_on_nothing(&self) {
         let mut notes = self.notes.lock();
         (notes.rests_on, notes.with_keys) = (None, false);
@@ -359,19 +360,21 @@ impl RequestContext {
         self.service.audit_record(&Entry { revision: 0, proposed: None, detail: None, ..entry })
     }
 
-    /// Notes that an earlier attempt of the same request succeeded. Anything that this one proposed was refused.
+    /// Records that an earlier attempt of the same request succeeded. Any transaction that this attempt proposed was
+    /// refused.
     pub(crate) fn was_done_before(&self, revision: u64) {
         self.notes.lock().proposed = None;
         self.reflects(revision);
     }
 
-    /// Notes the proposed transaction, and the audit record that is stored with it.
+    /// Sets the proposed transaction, and the audit record that is stored with it.
     pub fn proposed(&self, txn: TxnId, intent: &AuditRecord) {
         let mut notes = self.notes.lock();
         (notes.proposed, notes.proposed_resource) = (Some((txn, intent.intent_hash())), intent.resource);
     }
 
-    /// Yields this request if it is dropped without an audit record, for the receiver to close. Replaces an earlier receiver.
+    /// Returns a receiver that gets this request if it is dropped without an audit record. The receiver must then audit
+    /// it. Replaces an earlier receiver.
     pub(super) fn if_abandoned(&self) -> oneshot::Receiver<RequestContext> {
         let (successor, abandoned) = oneshot::channel();
         self.notes.lock().successor = Some(successor);
@@ -439,7 +442,7 @@ impl RequestContext {
         Audited { answer, written: outcome }
     }
 
-    /// As [`RequestContext::close`], with a message that names the caller or the key.
+    /// As [`RequestContext::audit_answer`], with an error message that names the caller or the key.
     pub async fn finish<T>(self, answer: Result<T, Error>) -> Result<T, CallFailed> {
         let words = match &answer {
             Err(Error::Denied) => {
@@ -450,7 +453,7 @@ impl RequestContext {
             Ok(_) | Err(_) => None,
         };
         self.close(answer).await.into_inner().map_err(|error| {
-            // If writing the audit record failed, the error is another one, and `words` do not describe it.
+            // If writing the audit record failed, the error is a different one, and `message` does not describe it.
             CallFailed { words: words.filter(|_| matches!(error, Error::Denied | Error::InvalidRequest(_))), error }
         })
     }
@@ -462,7 +465,7 @@ impl RequestContext {
         }
     }
 
-    /// For a mutation: the answer is sent before the record is written.
+    /// For a planted bug: the answer is sent before the record is written.
     fn close_later<T>(self, answer: Result<T, Error>) -> Audited<Result<T, Error>> {
         let answer = self.overtaken().map_or(answer, |why| Err(Error::Unavailable(why)));
         let outcome = OutcomeWord::of(&answer);
@@ -477,8 +480,8 @@ impl RequestContext {
     /// Shares one write to the file with other requests: a write costs as much as an encryption.
     async fn write(&self, outcome: OutcomeWord) -> Result<(), AuditLogFailed> {
         self.service.audit_log.write_down(self.records(outcome), self.service.now()).await?;
-        // Only a transaction that was accepted for certain is closed. Otherwise its stored record stays, and is checked when the node opens
-        // again.
+        // The intent is resolved only if the transaction was certainly accepted. Otherwise it stays in the ledger, and
+        // is checked when the node opens again.
         let proposed = self.notes.lock().proposed;
         if let (Some((txn, _)), OutcomeWord::Ok) = (proposed, outcome) {
             self.service.audit_log.closed.lock().add(Closed::In(txn));

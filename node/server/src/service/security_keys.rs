@@ -1,4 +1,4 @@
-//! Lists and changes the security keys of administrators. `change` decides which calls need one.
+//! Lists and changes the security keys of administrators. `commit_change` decides which calls need one.
 
 use super::{RequestContext, RequestStamp, Service};
 use claviger_core::decide;

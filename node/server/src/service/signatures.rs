@@ -1,4 +1,4 @@
-//! Signatures, MACs, key agreement and public keys. Each call also returns the revision that its answer rests on.
+//! Signatures, MACs, key agreement and public keys. Each call also returns the revision that its answer reflects.
 
 use super::{ReadOptions, RequestContext, Service};
 use crate::key_cache::{self, Decrypted, PublicKey, PublicKeySet, SignatureFormat, Signed};

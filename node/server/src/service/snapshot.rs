@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Most files that are made at the same time: each keeps old versions on the disk.
+/// Most snapshots that are exported at the same time: each keeps old versions of the records on the disk.
 const SAVES_MAX: usize = 2;
 
 /// Longest time for one file, in seconds. Otherwise a caller that stops reading would keep old versions forever.
@@ -23,7 +23,7 @@ type Pinned = Mutex<Option<(SnapshotExport, Arc<()>)>>;
 /// A file that is being sent.
 pub struct SnapshotFile {
     service: Arc<Service>,
-    /// Holds one of [`SAVES_MAX`] places. None once the time is over, or the node stops.
+    /// Counts towards [`CONCURRENT_EXPORTS_MAX`]. None once the time limit has passed, or the node stops.
     pinned: Arc<Pinned>,
     stage: Stage,
 }
@@ -41,7 +41,7 @@ impl Service {
         let reading = ctx.reading(ReadOptions::default()).await?;
         let _permit = self.permit::<SaveSnapshot>(ctx.caller()?, Cluster, &reading)?;
         drop(reading);
-        // A file of the rehearsal would look like the newest backup.
+        // A snapshot of a rehearsal node would look like the newest backup.
         if self.ledger.is_rehearsal() {
             return Err(InvalidRequest::Unmet("this node only rehearses a restore: save the real cluster").into());
         }

@@ -23,7 +23,7 @@ pub(crate) struct Workers {
     generator: Arc<Semaphore>,
 }
 
-/// A free thread, for a reading that is fresh enough for a long computation.
+/// A reserved worker thread, with a read index that is fresh enough for a long computation.
 pub(super) struct Worker {
     service: Arc<Service>,
     caller: Caller,
@@ -32,7 +32,7 @@ pub(super) struct Worker {
 }
 
 impl Workers {
-    /// Leaves half of the processors to everything else.
+    /// Uses half of the processors, and leaves the rest to all other work.
     pub(crate) fn new() -> Self {
         let threads = std::thread::available_parallelism().map_or(1, |count| count.get().div_ceil(2));
         Workers {
@@ -42,7 +42,7 @@ impl Workers {
         }
     }
 
-    /// `Overloaded` if it cannot begin within `wait`.
+    /// `Overloaded` if the generation cannot begin within `wait`.
     pub(crate) async fn generate_rsa(&self, algorithm: Algorithm, wait: Duration) -> Result<SecretBytes, Error> {
         let thread = runtime::timeout(wait, self.generator.clone().acquire_owned())
             .await
@@ -85,8 +85,8 @@ impl Worker {
     }
 }
 
-/// Computes the answer of each item, a few at a time, so that other callers get their turns in between. The answers may rest on different
-/// readings. Returns the items and the limit of the last reading too.
+/// Computes the answer of each item, a few at a time, so that other callers get their turns in between. The answers may
+/// come from different read views. Also returns the items, and the age limit of the last read view.
 pub(super) async fn compute_in_turns<I, T>(
     service: &Arc<Service>,
     caller: &Caller,

@@ -225,7 +225,7 @@ impl Unsealer {
             let why = if mandate.is_some() { NOT_ALONE } else { BY_HAND };
             return if told { Ok(()) } else { Err(Waits(why.into())) };
         }
-        // An old recovery grant is not carried out without custodians, because the other nodes may be back.
+        // The node does not act on an old mandate without custodians, because the other nodes may be back.
         let now = self.service.env.clock.now();
         if mandate.as_ref().is_some_and(|mandate| now > mandate.expires.plus_ms(RECOVERY_GRANT_MS)) {
             return Err(Waits(LATE.into()));
@@ -244,7 +244,7 @@ impl Unsealer {
         let root = unlocked(module, &slots, lineage, |slot, seed| slot.unlock_with(seed, lineage, commitment)).await?;
         let view = match mandate {
             None => view,
-            // Custodians have signed a recovery grant for this node.
+            // Custodians have signed a mandate for this node.
             Some(_) => {
                 if let Err(why) = self.begin_generation(&root).await {
                     // Without this, a later attempt while the others are unreachable for a moment would end a living cluster.
@@ -376,7 +376,7 @@ impl Unsealer {
 
 const DISK_FAILED: Error = Error::Internal(InternalError("the disk failed"));
 
-/// The content of the first slot that the HSM unlocks, read by `inside`.
+/// The content of the first slot that the HSM unlocks, read by `read_slot`.
 async fn unlocked<T>(
     module: &Module,
     slots: &[KeySlot],

@@ -17,7 +17,8 @@ use std::time::Duration;
 /// How often the host of a ceremony that waits for shares looks for another one.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// Ends when the node is dropped.
+/// Periodically drops an ended ceremony, and merges a waiting one into a better one on another node. Ends when the node
+/// is dropped.
 pub(crate) async fn gather(unsealer: Weak<Unsealer>) {
     loop {
         runtime::sleep(LOOK_EVERY).await;

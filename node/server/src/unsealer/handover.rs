@@ -67,8 +67,8 @@ impl ShareAge {
         ShareAge { first: Duration::ZERO, last: Duration::ZERO, moment }
     }
 
-    /// Adds a share. One `passed_on` by another host is as old as that host says, and is accepted only after a custodian has offered a
-    /// share here.
+    /// Adds a share. A share that another host has `passed_on` is as old as that host says, and is accepted only after
+    /// a custodian has offered a share here.
     pub(super) fn and(before: Option<ShareAge>, passed_on: Option<Duration>, now: Duration) -> Option<ShareAge> {
         let first = before.map_or(Duration::ZERO, |before| before.first_age(now)).max(passed_on.unwrap_or_default());
         let last = if passed_on.is_some() { before?.last_age(now) } else { Duration::ZERO };
@@ -174,8 +174,8 @@ impl SealHistory {
 }
 
 impl Unsealer {
-    /// Gives the root key to every other member that proves its identity, and returns those that are open then. Attempts for the rest
-    /// continue in the background for `asked_for`.
+    /// Gives the root key to every other member that proves its identity, and returns those that are open then.
+    /// Attempts for the rest continue in the background for `retry_window`.
     pub(super) async fn hand_over(
         self: &Arc<Self>,
         reason: TransferReason<'static>,

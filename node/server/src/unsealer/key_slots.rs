@@ -32,7 +32,7 @@ impl Unsealer {
         self.turn::<RotateRoot>(ctx, request, None, decide::rotate_root).await
     }
 
-    /// Makes a change that needs a new root key. All open nodes receive that key first, except the one that `leaves`.
+    /// Commits a change that needs a new root key. All open nodes receive that key first, except the `leaving` node.
     pub(super) async fn turn<A: Action<On = Cluster>>(
         &self,
         ctx: &RequestContext,

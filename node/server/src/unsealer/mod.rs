@@ -64,9 +64,9 @@ pub struct Unsealer {
     reopening: Reopening,
     /// Per node that sends the root key.
     pending_transfer: Mutex<BTreeMap<NodeId, PendingTransfer>>,
-    /// The recovery grant that this node asks its custodians for.
+    /// The mandate that this node asks its custodians to sign.
     pub(crate) recovery: Mutex<Option<PendingRecovery>>,
-    /// The restored snapshot that waits for a recovery grant.
+    /// The restored snapshot that waits for a mandate.
     pub(crate) restored: Mutex<Option<Restored>>,
 }
 

@@ -1,6 +1,6 @@
-//! Recovery after most voters are lost, or from a snapshot: custodians sign a recovery grant that lets this node begin the next generation,
-//! alone or with members that stay. With the grant complete the process ends. The next start prepares the disk, and the generation begins
-//! when the node is opened.
+//! Recovery after most voters are lost, or from a snapshot. Custodians sign a mandate that lets this node begin the
+//! next generation, alone or with members that stay. When the mandate is complete, the process ends. The next start
+//! prepares the disk, and the generation begins when the node is opened.
 
 use super::Unsealer;
 use crate::seal::Opened;
@@ -66,7 +66,7 @@ const BEGIN_WAIT: Duration = Duration::from_secs(10);
 /// How often the members that stay are asked again if they had a leader a moment ago.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// What a recovery is requested with.
+/// The options of a request to begin a recovery.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveryRequest {
     /// Members of a restored snapshot that are lost for good, and whose addresses the node does not know.
@@ -88,20 +88,20 @@ pub struct Reach {
     pub missing_entries: u64,
 }
 
-/// A custodian's signature for a recovery grant.
+/// A custodian's signature for a mandate.
 pub struct RecoveryConsentRequest {
-    /// The digest of the grant.
+    /// The digest of the mandate.
     pub mandate: Digest,
     pub consent: Consent,
 }
 
-/// A recovery grant that custodians are signing.
+/// The status of a mandate that custodians are signing.
 pub struct Recovery {
-    /// The grant, and who has signed it.
+    /// The mandate, and who has signed it.
     pub gathering: Gathering,
     /// True if enough have signed: the process ends, and the node recovers at its next start.
     pub given: bool,
-    /// What custodians' tools need to verify the grant.
+    /// What custodians' tools need to verify the mandate.
     pub proof: Proof,
     /// The header of the snapshot, if the node recovers from one.
     pub snapshot: Option<SnapshotHeader>,
@@ -113,7 +113,7 @@ pub struct Recovery {
     pub answers: Vec<MemberAnswer>,
 }
 
-/// The state of a recovery grant that this node has requested.
+/// The state of a mandate that this node has requested.
 pub(crate) struct PendingRecovery {
     gathering: Gathering,
     proof: Proof,
@@ -137,7 +137,7 @@ impl PendingRecovery {
     }
 }
 
-/// The state that a grant is requested for.
+/// The state from which a mandate would recover the cluster.
 struct Found {
     ground: Ground,
     chain: ConfigChain,
@@ -148,9 +148,10 @@ struct Found {
 }
 
 impl Unsealer {
-    /// Requests a recovery grant for this node, or returns the one that is already requested. Needs no quorum: it is refused if there is
-    /// one, or if the members of a snapshot cannot be asked whether they still run, except those in `unasked`. The caller is authorised by
-    /// this node's own records, which may be old; only custodians can sign the grant.
+    /// Requests a mandate for this node, or returns the one that is already requested. Needs no quorum, and is refused
+    /// if there is one. It is also refused if the members of a snapshot cannot be asked whether they still run, except
+    /// those in `confirmed_lost`. The caller is authorized by this node's own records, which may be old; only
+    /// custodians can sign the mandate.
     pub async fn begin_recovery(&self, ctx: &RequestContext, req: RecoveryRequest) -> Result<Recovery, Error> {
         if req.rehearsal {
             return self.begin_restore_rehearsal(ctx).await;
@@ -174,7 +175,7 @@ impl Unsealer {
         self.ask_custodians(found, opener, RecoveryRequest::default())
     }
 
-    /// Authorises the caller to request a grant. Refused if the node has a valid one already.
+    /// Authorizes the caller to request a mandate. Refused if the node has a valid one already.
     fn may_ask<'a>(&self, ctx: &'a RequestContext) -> Result<&'a Identity, Error> {
         let (caller, view, opened) = (ctx.caller()?, self.service.ledger.view(), self.service.seal.opened().ok());
         let _leave = self.service.authorizer.authorise::<BeginRecovery>(caller, Cluster, &view, opened.as_deref())?;
@@ -184,7 +185,7 @@ impl Unsealer {
         Ok(caller.identity())
     }
 
-    /// Requests a grant for this state, or returns the one that is already requested.
+    /// Requests a mandate for this state, or returns the one that is already requested.
     fn ask_custodians(&self, found: Found, opener: &Identity, req: RecoveryRequest) -> Result<Recovery, Error> {
         let mandate = self.mandate(&found, opener, req.stay)?;
         let unasked = self.without_address(&found);
@@ -249,14 +250,15 @@ impl Unsealer {
         members.into_iter().flatten().filter(|node| self.service.ledger.places(*node).is_empty()).collect()
     }
 
-    /// True if the custodians' shares were replaced since the grant was signed: the log contained new shares that this node had not applied
-    /// yet. Such a grant cannot begin a generation, so the present custodians must sign another one.
+    /// True if the custodians' shares were replaced since the mandate was signed: the log contained new shares that
+    /// this node had not applied yet. Such a mandate cannot begin a generation, so the present custodians must sign
+    /// another one.
     fn is_overtaken(&self, mandate: &SignedRecoveryGrant) -> bool {
         let gave = sha256(&[&mandate.custodians.to_bytes()]);
         self.service.ledger.chain().head().is_some_and(|link| link.header.custodians != gave)
     }
 
-    /// The recovery grant that this node has requested.
+    /// The mandate that this node has requested.
     pub async fn get_recovery(&self, ctx: &RequestContext, (): ()) -> Result<Recovery, Error> {
         let (caller, view, opened) = (ctx.caller()?, self.service.ledger.view(), self.service.seal.opened().ok());
         let _leave = self.service.authorizer.authorise::<GetRecovery>(caller, Cluster, &view, opened.as_deref())?;
@@ -268,7 +270,8 @@ impl Unsealer {
             .ok_or(InvalidRequest::NoCeremony)?)
     }
 
-    /// Records a custodian's signature. With the last one, the grant is stored on this node's disk, and the process ends.
+    /// Records a custodian's signature. With the last one, the mandate is stored on this node's disk, and the process
+    /// ends.
     pub async fn consent_to_recovery(
         &self,
         ctx: &RequestContext,
@@ -406,12 +409,12 @@ impl Unsealer {
         real.map_or(Ok(()), |node| Err(InvalidRequest::InTheWay(node, REAL).into()))
     }
 
-    /// Refuses if a majority of voters is still reachable, or if another survivor has a longer log or a recovery grant.
+    /// Refuses if a majority of voters is still reachable, or if another survivor has a longer log or a mandate.
     async fn is_lost(&self, end: &LogPlace, stay: &BTreeSet<NodeId>) -> Result<(), Error> {
         let asked = join_all(self.service.ledger.others().into_iter().map(|node| self.service.node_status(node))).await;
         let mut reached: BTreeSet<NodeId> = asked.iter().filter(|n| n.takes_part()).map(|n| n.node).collect();
         reached.insert(self.service.config.node);
-        // With a recovery grant, this node is the only voter, and so always a majority.
+        // With a mandate, this node is the only voter, and so always a majority.
         if self.service.ledger.recovery_grant().is_none() && is_quorum(&self.service.ledger.status().votes, &reached) {
             return Err(InvalidRequest::Unmet(NOT_LOST).into());
         }
@@ -460,8 +463,8 @@ impl Unsealer {
         })
     }
 
-    /// Restores a snapshot from a file to a node that belongs to no cluster. The snapshot is used once custodians have signed a recovery
-    /// grant.
+    /// Restores a snapshot from a file to a node that belongs to no cluster. The snapshot is used once custodians have
+    /// signed a mandate.
     pub async fn restore_snapshot(
         &self,
         ctx: &RequestContext,
@@ -486,7 +489,7 @@ impl Unsealer {
         Ok(restored)
     }
 
-    /// Refuses if this node has a recovery grant, but other nodes are back. Nothing has changed for other nodes yet.
+    /// Refuses if this node has a mandate, but other nodes are back. Nothing has changed for other nodes yet.
     pub(crate) async fn still_alone(&self) -> Result<(), Error> {
         let Some(SignedRecoveryGrant { mandate, .. }) = self.service.ledger.recovery_grant() else { return Ok(()) };
         self.audit.check_against_head(&self.service.ledger.view())?;
@@ -505,8 +508,9 @@ impl Unsealer {
         self.audit.check_against_head(&self.service.ledger.view())
     }
 
-    /// Begins the generation of this node's recovery grant, if it has one, with the opened root key. No request is served before. All
-    /// members that the grant does not name leave the cluster with this, so it checks once more for other nodes.
+    /// Begins the generation of this node's mandate, if it has one, with the opened root key. No request is served
+    /// before. All members that the mandate does not name leave the cluster with this, so it checks once more for other
+    /// nodes.
     pub(crate) async fn begin_generation(&self, root: &Root) -> Result<(), Error> {
         let Some(mandate) = self.service.ledger.recovery_grant() else { return Ok(()) };
         self.may_be_opened().await?;
@@ -553,14 +557,15 @@ fn is_quorum(votes: &[BTreeSet<NodeId>], reached: &BTreeSet<NodeId>) -> bool {
     !votes.is_empty() && votes.iter().all(most)
 }
 
-/// True if the requested grant is still valid and equals the one that would be requested now.
+/// True if the pending mandate has not expired, and equals the one that would be requested now.
 fn stands(asked: &PendingRecovery, now: &RecoveryGrant, clock: UnixMs) -> bool {
     let before = asked.gathering.mandate();
     let (nonce, expires, opener) = (before.nonce, before.expires, before.opener.clone());
     before.expires > clock && RecoveryGrant { nonce, expires, opener, ..now.clone() } == *before
 }
 
-/// True if custodians are signing a grant that lets other nodes stay. A new request would discard their signatures.
+/// True if custodians are signing a mandate in which a different set of nodes stays. A new request would discard their
+/// signatures.
 fn is_signed_for_others(asked: &PendingRecovery, now: &RecoveryGrant, clock: UnixMs) -> bool {
     let before = asked.gathering.mandate();
     before.expires > clock && before.stay != now.stay && !asked.gathering.signed().signed.is_empty()

@@ -13,11 +13,11 @@ use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long peers are tried that were away during a root key change, and have sealed themselves.
+/// How long a node keeps sending the new root key to peers that missed a rotation and have sealed themselves.
 pub(crate) const AWAY_MAX: Duration = Duration::from_secs(600);
 
 impl Unsealer {
-    /// Generates the next root key, and gives it to every open node except the one that `leaves`.
+    /// Generates the next root key, and gives it to every open node except the `leaving` one.
     ///
     /// # Errors
     /// `Sealed`; `NotTaken` if an open node does not accept it.

@@ -28,7 +28,8 @@ struct Walk {
     clean: bool,
 }
 
-/// Ends when the node is dropped.
+/// Periodically re-encrypts records of older barrier terms, or begins a new term when one is due. Ends when the node is
+/// dropped.
 pub(crate) async fn follow_terms(unsealer: Weak<Unsealer>) {
     let mut walk = None;
     let often = buggify!("a node looks at its barrier terms all the time");

@@ -39,7 +39,7 @@ pub struct Begun {
     pub host_key: VerifyingKey,
     /// Proves that the host belongs to the cluster.
     pub proof: Proof,
-    /// The recovery grant of a host in recovery mode, until the config chain contains it.
+    /// The mandate of a host in recovery mode, until the config chain contains it.
     pub mandate: Option<SignedRecoveryGrant>,
 }
 

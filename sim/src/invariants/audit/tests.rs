@@ -1,4 +1,4 @@
-//! What each check is seen broken by.
+//! Each check of the audit checker, with a case that passes and a case that violates it.
 
 use super::*;
 use crate::disk::Honesty;
@@ -24,7 +24,7 @@ fn page(operation: Operation) -> AuditRecord {
     }
 }
 
-/// A node that writes its book, and the promise that looks on.
+/// A fake node that writes an audit log, and the checker that observes it.
 struct Desk {
     audit: Audit,
     disk: SimDisk,
@@ -59,7 +59,7 @@ impl Desk {
         self.audit.answered(&Answered { node, life, caller, operation, outcome, strict, at }, pages);
     }
 
-    /// Writes a page, and answers.
+    /// Writes a record, and responds.
     fn serve(&mut self, strict: bool) {
         let page = self.write(Operation::GetKey);
         self.answer(Operation::GetKey, strict, &[page]);
@@ -84,7 +84,7 @@ impl Desk {
         self.look();
     }
 
-    /// Begins the next file, as a book does that has grown.
+    /// Begins the next file, as a log does when it has grown.
     fn turn_over(&mut self) {
         let mut bytes = Vec::new();
         self.file = self.disk.open(FILES[1]).unwrap();
@@ -92,7 +92,7 @@ impl Desk {
         self.file.append(&bytes).unwrap();
     }
 
-    /// Another life, whose book has only the first file, up to `length` bytes, and goes on there.
+    /// Crashes and restarts. The log keeps only the first `length` bytes of its first file, and continues there.
     fn live_again(&mut self, length: u64, at: Position) {
         self.disk.crash();
         self.life += 1;
@@ -107,7 +107,7 @@ impl Desk {
     }
 }
 
-/// What is broken after that.
+/// The messages of the violations that a scenario causes.
 fn broken(story: impl AsyncFnOnce(&mut Desk)) -> Vec<String> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).build().unwrap().block_on(async {
@@ -131,9 +131,9 @@ fn every_answer_has_a_page_of_its_own() {
         })
     };
     assert_eq!(with(&[Operation::GetKey, Operation::GetKey, Operation::SealNode]), [""; 0]);
-    assert_one(&with(&[Operation::Encrypt]), "without a page of its own");
-    assert_one(&with(&[Operation::SealNode, Operation::SealNode]), "without a page of its own");
-    assert_one(&with(&[Operation::GetKey; 3]), "without a page of its own");
+    assert_one(&with(&[Operation::Encrypt]), "without an audit record of its own");
+    assert_one(&with(&[Operation::SealNode, Operation::SealNode]), "without an audit record of its own");
+    assert_one(&with(&[Operation::GetKey; 3]), "without an audit record of its own");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn a_page_carries_as_many_answers_as_it_counts() {
         })
     };
     assert_eq!(with(2), [""; 0]);
-    assert_one(&with(3), "without a page of its own");
+    assert_one(&with(3), "without an audit record of its own");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn an_answer_that_was_to_wait_has_a_synced_page() {
     };
     assert_eq!(with(true, true), [""; 0]);
     assert_eq!(with(false, false), [""; 0]);
-    assert_one(&with(true, false), "page 1 was to be: an answer rests on it");
+    assert_one(&with(true, false), "record 1 must be: a strict response depends on it");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn a_page_in_a_file_before_an_unsynced_one_is_not_durable() {
         })
     };
     assert_eq!(with(true), [""; 0]);
-    assert_one(&with(false), "0 pages are durable, and page 2 was to be");
+    assert_one(&with(false), "0 records are durable, but record 2 must be");
 }
 
 #[test]
@@ -202,9 +202,9 @@ fn what_was_durable_is_there_in_the_next_life() {
         })
     };
     assert_eq!(with(true, true, false), [""; 0]);
-    assert_one(&with(true, false, true), "an answer rests on it");
-    assert_one(&with(false, true, true), "it was found synced");
-    assert_eq!(with(false, false, true), [""; 0], "nobody knew that it was synced");
+    assert_one(&with(true, false, true), "a strict response depends on it");
+    assert_one(&with(false, true, true), "it was seen synced");
+    assert_eq!(with(false, false, true), [""; 0], "the record was not known to be synced");
 }
 
 #[test]
@@ -225,8 +225,8 @@ fn what_was_durable_is_what_it_was() {
         })
     };
     assert_eq!(with(false, Operation::GetKey), [""; 0]);
-    assert_one(&with(false, Operation::Encrypt), "page 1 is not what it was");
-    assert_one(&with(true, Operation::Encrypt), "page 1 is not the one that an answer rested on");
+    assert_one(&with(false, Operation::Encrypt), "record 1 has changed");
+    assert_one(&with(true, Operation::Encrypt), "record 1 is not the one that a response claimed");
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn what_was_not_durable_may_be_gone_and_its_number_go_to_another() {
         })
     };
     assert_eq!(with(false), [""; 0]);
-    assert_eq!(with(true), [""; 0], "the ledger has a head of the new life before anybody looks at it");
+    assert_eq!(with(true), [""; 0], "the ledger has a head of the new incarnation before the first check");
 }
 
 #[test]
@@ -269,12 +269,12 @@ fn what_a_head_in_the_ledger_covers_is_durable_and_says_the_same() {
         })
     };
     assert_eq!(with(true, &|_| ()), [""; 0]);
-    assert_one(&with(false, &|_| ()), "page 1 was to be: the ledger has a head");
+    assert_one(&with(false, &|_| ()), "record 1 must be: a head in the ledger");
     let other = |head: &mut SignedHead| {
         head.head.hash = Digest([7; 32]);
         head.signature = sign(&signing_key([3; 32]), &head.head.signed_bytes());
     };
-    assert_one(&with(true, &other), "says something else than the pages");
+    assert_one(&with(true, &other), "contradicts the audit log");
     assert_one(&with(true, &|head| head.head.time = UnixMs(3)), "that it did not sign");
 }
 
@@ -292,7 +292,7 @@ fn a_page_is_synced_in_time_where_nothing_hinders_its_node() {
         })
     };
     assert_eq!(with(true, &|_| ()), [""; 0]);
-    assert_one(&with(false, &|_| ()), "page 1 is not synced 2s after");
+    assert_one(&with(false, &|_| ()), "record 1 is not synced 2s after");
     assert_eq!(with(false, &|desk| desk.failed = true), [""; 0]);
     assert_eq!(with(false, &|desk| desk.audit.hinder(NodeId(1))), [""; 0]);
     let relieved = |desk: &mut Desk, felt: Duration| {
@@ -300,7 +300,7 @@ fn a_page_is_synced_in_time_where_nothing_hinders_its_node() {
         desk.audit.relieve(NodeId(1), felt);
     };
     assert_eq!(with(false, &|desk| relieved(desk, desk.at + SYNCED_WITHIN)), [""; 0]);
-    assert_eq!(with(false, &|desk| relieved(desk, desk.at)).len(), 1, "not felt any more when it answered");
+    assert_eq!(with(false, &|desk| relieved(desk, desk.at)).len(), 1, "the slowdown was over when it responded");
     let freed = |desk: &mut Desk| {
         desk.audit.hinder(NodeId(1));
         desk.audit.relieve_all(desk.at);
@@ -367,7 +367,7 @@ fn items_that_no_page_counts_are_found() {
         items(1, &[numbered(3, 1), numbered(4, 1)]);
         assert_eq!(board.broken(), []);
         items(2, &[numbered(3, 1), numbered(4, 1)]);
-        assert_eq!(board.broken().len(), 1, "one page was another item's");
+        assert_eq!(board.broken().len(), 1, "another item has claimed one of the records");
         items(3, &[numbered(5, 2)]);
         assert_eq!(board.broken().len(), 2, "too few are counted");
     });

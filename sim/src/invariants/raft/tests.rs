@@ -1,11 +1,11 @@
-//! What each check is seen broken by.
+//! Each check of the Raft checker, with a case that passes and a case that violates it.
 
 use super::*;
 use crate::disk::Honesty;
 use claviger_env::disk::{Batch, Disk};
 use std::time::Duration;
 
-/// How long a frame is on its way.
+/// How long a frame is in flight.
 const ON_ITS_WAY: Duration = Duration::from_millis(5);
 
 fn leader((term, node): Leader) -> Option<pb::RaftLeaderId> {
@@ -34,12 +34,12 @@ fn append(by: Leader, previous: Option<pb::RaftLogId>, entries: Vec<pb::RaftEntr
     request(raft_request::Body::Append(append))
 }
 
-/// A frame comes as soon as it is sent.
+/// Delivers a request without delay.
 fn hear(raft: &Raft, from: u64, to: u64, body: &[u8]) {
     raft.request(NodeId(from), NodeId(to), Instant::now(), body);
 }
 
-/// A candidate asks a voter, which grants it, if `granted` says so.
+/// A candidate asks a voter for its vote, and the voter replies with `granted`.
 fn election(raft: &Raft, voter: u64, candidate: Leader, granted: bool) {
     let req = pb::RaftVoteRequest { vote: vote(candidate, false), last: None, leadership_transfer: false };
     let question = request(raft_request::Body::Vote(req));
@@ -49,7 +49,7 @@ fn election(raft: &Raft, voter: u64, candidate: Leader, granted: bool) {
     raft.answer(NodeId(voter), NodeId(candidate.1), &question, &reply.encode_to_vec());
 }
 
-/// Which promises are broken after that.
+/// The invariants that a scenario violates.
 fn broken(story: impl AsyncFnOnce(&Raft, &SimDisk)) -> Vec<Invariant> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).build().unwrap().block_on(async {
@@ -69,7 +69,7 @@ fn honest(raft: &Raft) {
     election(raft, 2, A, true);
     hear(raft, 1, 2, &append(A, None, vec![entry(1, A, "x"), entry(2, A, "y")]));
     hear(raft, 1, 3, &append(A, id(1, A), vec![entry(2, A, "y")]));
-    // The same term, and a greater number: such leader ids are one after the other.
+    // A node with a higher number may take over in the same term.
     election(raft, 2, B, true);
     hear(raft, 3, 2, &append(B, id(1, A), vec![entry(2, B, "z")]));
     election(raft, 2, A, false);
@@ -107,7 +107,7 @@ fn neither_vote_nor_term_nor_what_was_applied_goes_back() {
     assert_eq!(after(&|raft| raft.status(NodeId(2), 2, 2, 2)), [Invariant::Raft]);
     assert_eq!(after(&|raft| raft.status(NodeId(2), 2, 3, 1)), [Invariant::Raft]);
     assert_eq!(after(&|raft| raft.status(NodeId(2), 3, 3, 1)), [Invariant::Survives]);
-    assert_eq!(after(&|raft| raft.status(NodeId(2), 3, 2, 2)), [], "a term that it had told nobody");
+    assert_eq!(after(&|raft| raft.status(NodeId(2), 3, 2, 2)), [], "a term that it had sent to no other node");
     let wiped = |raft: &Raft| {
         raft.forget(NodeId(2));
         raft.status(NodeId(2), 3, 0, 0);
@@ -139,7 +139,7 @@ fn what_was_committed_never_changes() {
     };
     assert_eq!(with(entry(3, A, "z"), 1, 2), []);
     assert_eq!(with(entry(3, B, "z"), 1, 2), [Invariant::Raft], "on another node");
-    assert_eq!(with(entry(3, A, "w"), 2, 1), [Invariant::Raft], "in another life");
+    assert_eq!(with(entry(3, A, "w"), 2, 1), [Invariant::Raft], "after a restart");
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn a_vote_on_a_disk_never_falls() {
     };
     assert_eq!(after(vote(B, true).unwrap(), false), []);
     assert_eq!(after(vote((3, 1), false).unwrap(), false), []);
-    assert_eq!(after(vote(A, true).unwrap(), true), [], "a disk that was taken from it");
+    assert_eq!(after(vote(A, true).unwrap(), true), [], "a wiped disk");
     assert_eq!(after(vote(A, true).unwrap(), false), [Invariant::Raft], "a lesser node of the same term");
     assert_eq!(after(vote((1, 9), true).unwrap(), false), [Invariant::Raft], "a lesser term");
     assert_eq!(after(vote(B, false).unwrap(), false), [Invariant::Raft], "a leader who is a candidate again");
@@ -214,7 +214,7 @@ fn a_vote_that_is_gone_from_a_disk_has_fallen() {
 fn leaders_never_fall_along_a_log() {
     let with = |entries: &[pb::RaftEntry], applied: u64| {
         broken(async |raft, disk| {
-            // Written in two parts, as it grows: the last entry of the first is what the second is compared with.
+            // Written in two parts, as a log grows. The second part is compared with the last entry of the first.
             store(disk, &entries[..2], A).await;
             raft.status(NodeId(1), 1, 2, applied);
             raft.log(NodeId(1), applied, disk);
@@ -272,5 +272,5 @@ fn nobody_rests_on_a_disk_that_went_back() {
     let leads = append((2, 2), None, vec![]);
     assert_eq!(after(&|raft| hear(raft, 2, 1, &leads)), [Invariant::Raft]);
     let earlier = |raft: &Raft| raft.request(NodeId(2), NodeId(1), Instant::now() - ON_ITS_WAY, &leads);
-    assert_eq!(after(&earlier), [], "it led before, and that was still on its way");
+    assert_eq!(after(&earlier), [], "it sent this before the rollback");
 }

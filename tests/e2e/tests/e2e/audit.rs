@@ -1,4 +1,4 @@
-//! The audit book of a real node: on a disk that fills up, and while other programs remove its files.
+//! The audit log of a real node: on a disk that fills up, and while other programs remove its files.
 
 use claviger_harness::book::{book_files, verify_with};
 use claviger_harness::development::{Banner, banner, start};
@@ -11,22 +11,22 @@ use std::time::{Duration, Instant};
 
 const WITHIN: Duration = Duration::from_secs(20);
 
-/// Waits until something is so.
+/// Polls until `condition` is true. Panics after `WITHIN`.
 fn until(what: &str, mut so: impl FnMut() -> bool) {
     let started = Instant::now();
     while !so() {
-        assert!(started.elapsed() < WITHIN, "still not so: {what}");
+        assert!(started.elapsed() < WITHIN, "timed out waiting until {what}");
         std::thread::sleep(LOOK_EVERY);
     }
 }
 
-/// Why an encryption is refused, if it is.
+/// Tries one encryption. Returns its error message, or `None` if it succeeds.
 fn refused(program: &Tool) -> Option<String> {
     let ran = program.run_with(&["--deadline-ms", "1000", "encrypt", "--key", "k"], b"hello").unwrap();
     (ran.code != 0).then_some(ran.stderr)
 }
 
-/// The pages of a development node's book, which verifies.
+/// Verifies the audit log of a development node, and returns its number of records.
 fn pages(tool: &Tool, home: &Path) -> u64 {
     verify_with(tool, &home.join("tls/peer.pem"), &home.join("data")).unwrap()
 }
@@ -38,7 +38,7 @@ fn log(path: &Path) -> String {
 #[test]
 fn a_full_disk_stops_calls_only_until_there_is_room() {
     let folder = Folder::new("audit-full").unwrap();
-    // Where nothing may be mounted, the tests of the server say the same of a disk in memory.
+    // If this process may not mount, the server's own tests cover this case with an in-memory disk.
     let Some(disk) = SmallDisk::mount(&folder, 48).unwrap() else { return };
     let home = disk.path().join("dev");
     let mut process = start(&folder, &home).unwrap();
@@ -69,7 +69,7 @@ fn an_audit_file_that_is_removed_is_written_again() {
     let newest = book_files(&home.join("data")).unwrap().pop().unwrap();
     std::fs::remove_file(&newest).unwrap();
     assert_eq!(refused(&program), None);
-    until("the log says so", || log(process.log()).contains("was removed while this node writes it"));
+    until("the log reports the removal", || log(process.log()).contains("was removed while this node writes it"));
     assert_eq!(refused(&program), None);
 
     assert!(process.stop(WITHIN).unwrap().success());

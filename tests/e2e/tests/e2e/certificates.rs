@@ -1,4 +1,5 @@
-//! Certificates of running nodes and their callers: replaced by a slip, of an authority that is removed, and close to their end.
+//! Certificates of running nodes and their callers: replaced by mistake, issued by a removed authority, or close to
+//! expiry.
 
 use claviger_harness::cluster::{Cluster, SETTLED_WITHIN};
 use claviger_harness::metrics::metric;
@@ -29,11 +30,11 @@ fn a_replaced_key_is_named_while_the_node_runs_and_the_old_key_brings_it_back() 
         let (checked, why) = (check(), "is not the key of this data folder");
         assert_eq!(checked.status.code(), Some(1));
         assert!(String::from_utf8_lossy(&checked.stderr).contains(&format!("node-1.key {why}")), "{checked:?}");
-        cluster.settled("told of the files", |nodes| nodes[0].reload_failed).await.unwrap();
+        cluster.settled("reporting the failed reload", |nodes| nodes[0].reload_failed).await.unwrap();
         let status = tool.must(&["operator", "status"]).unwrap().text();
         assert!(status.contains("node 1 cannot use its new certificate files"), "{status}");
 
-        // The second start is that of a data folder of 0.2.0, which has no node.pub.
+        // The second start simulates a data folder of 0.2.0, which has no node.pub.
         let node = &mut cluster.nodes[0];
         node.kill().unwrap();
         for starts in 1..=2 {
@@ -128,7 +129,8 @@ fn a_certificate_near_its_end_is_counted_logged_once_and_told_to_its_owner() {
     });
 }
 
-/// Only a new connection shows a certificate, so the counter of expiring ones counts the connections here.
+/// A caller presents its certificate only on a new connection, so the counter of expiring certificates counts
+/// connections here.
 #[test]
 fn callers_connect_again_after_the_connection_age_and_lose_no_call() {
     alone(async {

@@ -30,7 +30,7 @@ impl Console {
         console
     }
 
-    /// The newest address that it has printed.
+    /// The last URL that the console has printed.
     fn url(&self) -> Option<String> {
         let printed = std::fs::read_to_string(self.process.log()).unwrap();
         printed.lines().rfind(|line| line.starts_with("http://")).map(str::to_owned)
@@ -47,7 +47,7 @@ fn must(tool: &Tool, line: &str) -> String {
     tool.must(&line.split(' ').collect::<Vec<_>>()).unwrap().text()
 }
 
-/// Follows a link or presses a button by keyboard, and checks the page that then shows `words`. Returns its text.
+/// Follows a link or presses a button by keyboard, and checks that the new page contains `expected`. Returns its text.
 #[track_caller]
 fn follow(browser: &Browser, name: &str, words: &str) -> String {
     browser.evaluate("document.body.dataset.left = 1").unwrap();

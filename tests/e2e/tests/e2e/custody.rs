@@ -1,5 +1,4 @@
-//! What the root key is locked in, with real processes: another root key comes while callers are at work, new shares take the
-//! place of the old ones, and nobody notices.
+//! Root key rotation, resharing, transcripts and approvals with real processes, while callers keep working.
 
 use claviger_core::custody::duties::DUTIES;
 use claviger_harness::approval::{approve, number_of};
@@ -18,10 +17,10 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// Answers that every caller gets between two root keys.
+/// Responses that every caller must get between two root key rotations.
 const BETWEEN: u64 = 30;
 
-/// Callers that each know one node alone: no other could step in for it.
+/// Starts one encrypting worker per node. Each knows only its node, so failover cannot hide an error.
 fn callers(cluster: &Cluster) -> Vec<Worker> {
     let begin = |node: u64| {
         let caller = client_of(cluster, &[node], &cluster.service).unwrap();
@@ -38,7 +37,7 @@ async fn none_failed(workers: Vec<Worker>) {
     }
 }
 
-/// All nodes start anew at once, so that nobody is left who could pass a root key on.
+/// Restarts all nodes at once, so that no open node is left to pass the root key on.
 async fn all_start_again(cluster: &mut Cluster) {
     cluster.nodes.iter_mut().for_each(|node| _ = node.kill().unwrap());
     cluster.start_nodes().await.unwrap();
@@ -78,7 +77,7 @@ fn another_root_key_comes_under_load_without_a_failed_request() {
     });
 }
 
-/// What a custodian says of new shares with these share files.
+/// Runs `custodian accept` with these share files.
 fn accepts(cluster: &Cluster, who: &Custodian, shares: &[&Path], digest: Option<&str>) -> Ran {
     let mut words = vec!["--output", "json", "custodian", "accept"];
     words.extend(shares.iter().map(|share| path(share)));
@@ -87,7 +86,7 @@ fn accepts(cluster: &Cluster, who: &Custodian, shares: &[&Path], digest: Option<
     cluster.tool(&who.credentials).must(&words).unwrap()
 }
 
-/// Any two of ada, ben and somebody new are to open the cluster; where their share files lie, and what it is called.
+/// Starts a rekey for `holders` with threshold 2. Returns the folder of the new share files and the resharing's digest.
 fn rekeys(cluster: &Cluster, holders: &[&Custodian]) -> (PathBuf, String) {
     let folder = cluster.folder.join("new-shares");
     let mut words = vec!["--output", "json", "operator", "rekey", "--threshold", "2", "--few-spares"];
@@ -128,7 +127,11 @@ fn new_shares_take_the_place_of_the_old_ones_which_open_nothing_any_more() {
         let node = cluster.node(2).unwrap().address();
         let old = ada.offer(node, &cluster.share(&ada)).unwrap();
         assert!(old.code == 1 && old.stderr.contains("opens nothing now"), "{}", old.stderr);
-        assert_eq!(third.offer(node, &cluster.share(&third)).unwrap().code, 1, "who holds no share has no say");
+        assert_eq!(
+            third.offer(node, &cluster.share(&third)).unwrap().code,
+            1,
+            "a former custodian cannot offer a share"
+        );
         for who in [&zoe, &ada] {
             assert_eq!(who.offer(node, &new(who)).unwrap().code, 0);
         }
@@ -141,7 +144,7 @@ fn the_drill_holds() {
     alone(async { claviger_demo::drill::run().await.unwrap() });
 }
 
-/// Waits until so many shares have come to one ceremony. Its host.
+/// Waits until a ceremony has accepted this many shares. Returns its host.
 async fn has_come(cluster: &Cluster, shares: usize) -> u64 {
     let since = Instant::now();
     loop {
@@ -152,12 +155,12 @@ async fn has_come(cluster: &Cluster, shares: usize) -> u64 {
                 return ceremony.host;
             }
         }
-        assert!(since.elapsed() < SETTLED_WITHIN, "{shares} shares do not come");
+        assert!(since.elapsed() < SETTLED_WITHIN, "no ceremony accepted {shares} shares in time");
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-/// The shares that have come lie in the memory of one node.
+/// Accepted shares exist only in the memory of the ceremony's host.
 #[test]
 fn who_stays_brings_their_share_again_when_the_node_is_lost_that_had_it() {
     alone(async {
@@ -173,7 +176,7 @@ fn who_stays_brings_their_share_again_when_the_node_is_lost_that_had_it() {
         cluster.node_mut(host).unwrap().kill().unwrap();
         let left = addresses.iter().zip(1..).find(|(_, n)| *n != host).unwrap().0;
         let since = Instant::now();
-        // Until the others have elected, and found one another again.
+        // Retry until the surviving nodes have elected a leader and reconnected.
         while cleo.offer(left, &cluster.share(&cleo)).unwrap().code != 0 {
             assert!(since.elapsed() < SETTLED_WITHIN);
         }
@@ -202,7 +205,7 @@ fn what_custodians_have_done_is_proven_to_whoever_knows_the_lineage() {
             assert_eq!((&deeds[0]["deed"], deeds[0]["by"].as_array().unwrap().len()), (&"took_office".into(), 5));
             deeds[1..].to_vec()
         };
-        // It is kept a moment after the cluster has opened.
+        // The transcript is stored shortly after the cluster has opened.
         let first = until_there_are(1, || opened(&one)).await;
         let came: Vec<String> = cluster.custodians[..3].iter().map(Custodian::uri).collect();
         assert_eq!((&first[0]["deed"], &first[0]["by"]), (&"opened".into(), &serde_json::json!(came)));
@@ -223,7 +226,7 @@ fn what_custodians_have_done_is_proven_to_whoever_knows_the_lineage() {
         cluster.open().await.unwrap();
         until_there_are(2, || opened(&two)).await;
         let whole = std::fs::read(&two).unwrap();
-        // The text of the duties is last, behind its length and the signature of the last host.
+        // The file ends with the last host's signature, the length of the duties text, and that text.
         let signature = whole.len() - DUTIES.len() - 5;
         for (place, told) in
             [(signature, "its signatures are not valid"), (whole.len() - 1, "have not signed the duties")]
@@ -240,7 +243,8 @@ fn what_custodians_have_done_is_proven_to_whoever_knows_the_lineage() {
     });
 }
 
-/// How the cluster stood when a custodian saw it last, as their tool keeps it. None before every node has shown its audit book.
+/// Path and text of the `.seen` file, in which a custodian's tool records the cluster state that it last saw. `None`
+/// until every node has reported its audit log.
 fn remembered(who: &Custodian) -> Option<(PathBuf, String)> {
     let files = std::fs::read_dir(who.private.parent().unwrap()).unwrap().map(|file| file.unwrap().path());
     let begins = format!("{}.", path(&who.private));
@@ -249,7 +253,7 @@ fn remembered(who: &Custodian) -> Option<(PathBuf, String)> {
     (text.contains("pages = \"1:") && !text.contains(":0")).then_some((seen, text))
 }
 
-/// Has the custodian's tool remember longer audit books than there are.
+/// Edits the `.seen` file to claim longer audit logs than exist, so that the cluster appears rolled back.
 fn remembers_more(who: &Custodian) {
     let (seen, text) = remembered(who).unwrap();
     let (before, pages) = text.split_once("pages = ").unwrap();
@@ -271,7 +275,7 @@ fn a_custodian_deals_with_no_cluster_that_has_gone_back_and_with_no_ceremony_but
         assert_eq!(metric(&cluster, 1, PROVEN).unwrap(), Some(0.0));
         let since = Instant::now();
         while remembered(&eve).is_none() {
-            assert!(since.elapsed() < SETTLED_WITHIN, "the cluster does not show all of its audit books");
+            assert!(since.elapsed() < SETTLED_WITHIN, "the cluster does not show all of its audit logs");
             assert_eq!(rehearses(&[]).code, 0);
         }
         while metric(&cluster, 1, PROVEN).unwrap() == Some(0.0) {
@@ -293,7 +297,7 @@ fn a_custodian_deals_with_no_cluster_that_has_gone_back_and_with_no_ceremony_but
                 if ran.stderr.contains(told) {
                     return assert_eq!(ran.code, 1);
                 }
-                // Until they have elected.
+                // Retry until the nodes have elected a leader.
                 assert!(ran.code != 0 && since.elapsed() < SETTLED_WITHIN, "{}{}", ran.text(), ran.stderr);
             }
         };
@@ -344,7 +348,7 @@ fn a_call_waits_until_custodians_have_approved_it_and_is_carried_out_once() {
         let done = |one: &&Value| one["request"] == *number && one["approvals"].as_array().unwrap().len() == 2;
         assert!(listed["requests"].as_array().unwrap().iter().find(done).unwrap()["done_time"].is_string());
 
-        // Somebody who is an administrator, too, has everybody's approval but their own.
+        // A custodian who is also an administrator cannot approve their own call.
         let both = ["role", "set", &cleo.uri(), "--kind", "administrator", "--kind", "custodian"];
         let number = number_of(&administrator.run(&both).unwrap()).unwrap();
         [ada, ben].iter().for_each(|who| assert_eq!(approve(&cluster, who, &number).unwrap().code, 0));
@@ -353,7 +357,7 @@ fn a_call_waits_until_custodians_have_approved_it_and_is_carried_out_once() {
         let own = approve(&cluster, cleo, &number).unwrap();
         assert!(own.code == 1 && own.stderr.contains("you cannot approve your own call"), "{}", own.stderr);
 
-        // Fewer approvals are for custodians to allow; more are not.
+        // Lowering the number of approvals needs the custodians' approval; raising it does not.
         administrator.must(&[&["approval", "policy", "--approvals", "3"][..], &roles].concat()).unwrap();
         number_of(&administrator.run(&policy).unwrap()).unwrap();
         let number = number_of(&administrator.run(&["approval", "policy", "--none"]).unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! `clavigerd dev`: one process for trying the API. Its banner says how, and what it says works.
+//! `clavigerd dev`: one process for trying the API. The instructions in its banner must work.
 
 use claviger_harness::development::{Banner, READY_WITHIN, banner, start};
 use claviger_harness::folder::Folder;

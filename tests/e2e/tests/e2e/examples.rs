@@ -1,4 +1,4 @@
-//! What callers read: the examples of the client library and of Python do what they say, against a real node.
+//! Runs the examples of the client library and the Python example against a real node.
 
 use claviger_harness::cluster::Cluster;
 use claviger_harness::development::{Banner, banner, start};
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const KEY: &str = "tenants/default/keys/shown";
-/// The one that has the modules which .ci/setup installs: another may come first on the path.
+/// The interpreter that has the modules which .ci/setup installs. Another one may come first on the path.
 const PYTHON: &str = "/usr/bin/python3";
 
 struct House {
@@ -29,7 +29,7 @@ fn house(name: &str) -> House {
     House { node, administrator, program, folder }
 }
 
-/// Runs a program as somebody; what it said, when it ended well.
+/// Runs a program with the identity of `who`, asserts that it succeeds, and returns its standard output.
 fn said(who: &Tool, command: &mut Command) -> String {
     let out = who.surround(command).output().unwrap();
     let said = String::from_utf8_lossy(&out.stdout).into_owned();
@@ -74,7 +74,7 @@ fn the_manual_shows_the_service_config_that_the_example_uses() {
     assert!(include_str!("../../../../client/README.md").contains(&format!("```json\n{config}```")));
 }
 
-/// Whether Python and what the example needs are here. Where everything must be, a lack is a failure.
+/// Whether Python and the example's dependencies are installed. In CI a missing one fails the test.
 fn python() -> bool {
     let missing = [
         (!Path::new(PYTHON).exists()).then_some("python3"),
@@ -103,7 +103,7 @@ fn the_python_example_does_what_it_says() {
     }
     let mut house = house("python");
     let script: PathBuf = [env!("CARGO_MANIFEST_DIR"), "..", "..", "client", "python", "example.py"].iter().collect();
-    // Nothing is left beside it that a commit would find.
+    // `-B` keeps Python from writing bytecode files into the repository.
     let run = |who: &Tool, arguments: &[&str]| {
         said(who, Command::new(PYTHON).arg("-B").arg(&script).args(arguments).current_dir(house.folder.path()))
     };

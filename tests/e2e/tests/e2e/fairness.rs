@@ -1,4 +1,4 @@
-//! What one program asks leaves the others their part, and the node its memory.
+//! One caller's load must neither starve other callers nor exhaust the node's memory.
 
 use claviger_harness::cluster::{Cluster, SETTLED_WITHIN};
 use claviger_harness::flood::{Calls, Take};
@@ -29,14 +29,14 @@ const STATUS: &str = "/claviger.v1.Cluster/GetClusterStatus";
 const TAIL: &str = "/claviger.v1.Audit/TailAudit";
 /// Audit records that a node keeps in memory, and sends at once.
 const RECORDS: u32 = 1_000;
-/// A good deal longer than another caller waits beside two thousand encryptions, on two processors.
+/// Much longer than another caller waits during two thousand encryptions, on two processors.
 const WAIT_MAX: Duration = Duration::from_millis(700);
-/// As many as a page of a list holds.
+/// One full page of a key list.
 const KEYS: usize = 256;
-/// Calls over one connection: a little fewer than a node takes.
+/// Calls per connection: slightly below the node's limit.
 const CALLS: usize = 1_000;
 
-/// Answers of that list that a node holds for a caller who reads none, at least: 32 MiB of them.
+/// The node buffers at least this many list responses (32 MiB) for a caller that reads none.
 const HELD_MIN: usize = 64;
 
 /// A node with so many keys that their list is about 250 KiB long.
@@ -56,7 +56,7 @@ async fn with_keys(purpose: &str) -> Cluster {
     cluster
 }
 
-/// Asks for that list many times at once.
+/// Sends `CALLS` list requests at once.
 async fn lists(cluster: &Cluster, who: &Credentials, take: Take) -> Calls {
     calls(cluster, who, (LIST, &list()), take).await
 }
@@ -65,7 +65,7 @@ fn list() -> ListKeysRequest {
     ListKeysRequest { parent: "tenants/default".into(), page_size: 256, ..Default::default() }
 }
 
-/// Makes a call many times at once.
+/// Sends the same call `CALLS` times at once.
 async fn calls(cluster: &Cluster, who: &Credentials, call: (&str, &impl Message), take: Take) -> Calls {
     let to = (cluster.node(1).unwrap().address(), &*cluster.callers.cert(), who);
     Calls::send(to, call, CALLS, take).await.unwrap()
@@ -76,7 +76,7 @@ fn in_flight(cluster: &Cluster) -> usize {
     metric(cluster, 1, name).unwrap().expect("it is counted") as usize
 }
 
-/// How long another caller waits for a key, one call after the other, while a call is made two thousand times.
+/// Latencies of another caller's sequential `GetKey` calls while `call` is sent two thousand times.
 async fn waits_beside(cluster: &Cluster, call: (&str, &impl Message)) -> Vec<Duration> {
     let other = cluster.line(1, &cluster.service).await.unwrap();
     let mut reading = Vec::new();
@@ -113,27 +113,27 @@ fn two_thousand_looks_at_the_cluster_or_the_audit_log_do_not_keep_others_waiting
         let cluster = Cluster::start_open(3, "looks").await.unwrap();
         create(&cluster, WITNESS).await.unwrap();
         let line = cluster.line(1, &cluster.service).await.unwrap();
-        // Each has an audit record of its own.
+        // Each of these calls writes its own audit record.
         for n in 0..RECORDS {
             let name = format!("tenants/default/keys/none{n}");
             line.keys().get_key(GetKeyRequest { name, ..Default::default() }).await.unwrap_err();
         }
         let longest = waits_beside(&cluster, (STATUS, &GetClusterStatusRequest {})).await.into_iter().max().unwrap();
         assert!(longest < WAIT_MAX, "another waited {longest:?} while statuses were made");
-        // None of these calls is refused, as some were without turns.
+        // None of these calls may be refused. Some were, before callers took turns.
         let tail = TailAuditRequest { last: RECORDS, ..Default::default() };
         let waits = waits_beside(&cluster, (TAIL, &tail)).await;
         assert!(waits.len() >= 20, "{} calls of another were answered while {} tails were", waits.len(), 2 * CALLS);
     });
 }
 
-/// A program that stands still, and another that reads a file slowly all the while.
+/// One caller stops reading, while another reads a decrypted file slowly the whole time.
 #[test]
 fn answers_that_are_not_read_are_bounded_and_end_with_their_connection() {
     alone(async {
         let cluster = with_keys("unread").await;
         let pid = cluster.node(1).unwrap().pid().unwrap();
-        // What a node takes on once, as buffers and threads' heaps.
+        // Warm up, so that one-time allocations such as buffers and thread heaps are not counted.
         let mut first = lists(&cluster, &cluster.auditor, Take::All).await;
         for _ in 0..CALLS {
             first.answered().await.unwrap().expect("the connection stays");
@@ -183,13 +183,13 @@ fn answers_that_are_not_read_are_bounded_and_end_with_their_connection() {
             () = ended => {}
             () = watching => {}
             () = counted => {}
-            () = tokio::time::sleep(Duration::from_secs(120)) => panic!("the node keeps what nobody reads"),
+            () = tokio::time::sleep(Duration::from_secs(120)) => panic!("the node never drops unread responses"),
         }
         let more = most.saturating_sub(before) >> 20;
         // All answers together have 250 MiB. The peak also holds those that wait for their audit record, which varies.
-        assert!(more < 200, "{more} MiB were held for one who does not read");
+        assert!(more < 200, "{more} MiB were held for a caller that does not read");
         drop(unread);
-        assert!(slowly.join().unwrap() == plaintext, "who reads slowly gets all of it");
+        assert!(slowly.join().unwrap() == plaintext, "a slow reader gets all of the plaintext");
         assert!(opening.wait().unwrap().success());
         while in_flight(&cluster) > 0 {
             assert!(begun.elapsed() < Duration::from_secs(300), "{} calls are counted still", in_flight(&cluster));
@@ -206,13 +206,14 @@ fn item(id: u64, bytes: usize) -> PipelineRequest {
     }
 }
 
-/// Lets a node stand still, or go on.
+/// Pauses or resumes a node.
 fn signal(cluster: &Cluster, node: u64, signal: Signal) {
     let pid = cluster.node(node).unwrap().pid().unwrap();
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
 }
 
-/// A caller sends items on many streams while no majority answers, and reads no answer later; but on one more stream all of them.
+/// A caller sends items on many streams while the cluster has no majority, and never reads their responses. On one more
+/// stream it reads every response.
 #[test]
 fn items_whose_answers_are_not_read_are_bounded_and_end_with_the_reason() {
     alone(async {
@@ -225,7 +226,7 @@ fn items_whose_answers_are_not_read_are_bounded_and_end_with_the_reason() {
             let line = cluster.line(1, &cluster.service).await.unwrap();
             for _ in 0..25 {
                 let (mut go, sent) = (go.subscribe(), sent.clone());
-                // As much as a node takes of one stream; and it stays open.
+                // As many items as a node accepts from one stream. The stream stays open.
                 let items = stream::once(async move { go.wait_for(|go| *go).await.map(drop) }).flat_map(move |_| {
                     let sent = sent.clone();
                     stream::iter(0..64).map(move |id| {
@@ -270,7 +271,7 @@ fn items_whose_answers_are_not_read_are_bounded_and_end_with_the_reason() {
             let_go = now;
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        // All are read: the unread answers of any one would leave its connection no room.
+        // Read all streams: unread responses on any one would use up the window of its connection.
         let mut all = stream::select_all(unread);
         let ended = loop {
             if let Err(ended) = all.next().await.expect("the streams ended as if all was well") {

@@ -17,16 +17,16 @@ use tonic::{Response, Status, Streaming};
 
 static STAGE: Stage = Stage::new("files");
 
-/// Size of the pipe's load, in GiB; `make files` wants more.
+/// The variable that sets how many GiB go through the pipe. `make files` sets more than the default.
 const GIB: &str = "CLAVIGER_FILES_GIB";
-/// What a tool may hold in memory at most, and what a node may take on, in KiB.
+/// Limits in KiB: on the command line's peak memory, and on the growth of a node's.
 const TOOL_KIB_MAX: u64 = 64 << 10;
 const NODE_KIB_MAX: u64 = 96 << 10;
 const BLOCK_BYTES: usize = 1 << 20;
 const HEADER_BYTES: usize = 112;
 const CHUNK_BYTES: usize = 65_536 + 16;
 
-/// Blocks of which no two are alike.
+/// Generates blocks that all differ from each other.
 struct Blocks {
     block: Vec<u8>,
     next: u64,
@@ -49,7 +49,7 @@ impl Blocks {
     }
 }
 
-/// The most memory that a process ever held, in KiB; none once it has ended.
+/// Peak resident memory of a process, in KiB. `None` once it has exited.
 fn peak_kib(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
@@ -63,7 +63,7 @@ fn feed(mut to: ChildStdin, blocks: u64) {
     }
 }
 
-/// Copies until the end; how much it was, and the most memory that the reader's process held on the way.
+/// Copies until end of file. Returns the number of bytes, and the peak memory of `from_pid` in KiB.
 fn copy(mut from: ChildStdout, mut to: ChildStdin, from_pid: u32) -> (u64, u64) {
     let (mut buffer, mut bytes, mut peak) = (vec![0; BLOCK_BYTES], 0, 0);
     loop {
@@ -77,7 +77,8 @@ fn copy(mut from: ChildStdout, mut to: ChildStdin, from_pid: u32) -> (u64, u64) 
     }
 }
 
-/// Compares with what was fed; how many blocks there were, and the most memory that the process held.
+/// Compares the output with what `write_blocks` wrote. Returns the number of blocks, and the peak memory of `pid` in
+/// KiB.
 fn compare(mut from: ChildStdout, pid: u32) -> (u64, u64) {
     let (mut made, mut block, mut peak) = (Blocks::new(), vec![0; BLOCK_BYTES], 0);
     while from.read_exact(&mut block).is_ok() {
@@ -129,7 +130,7 @@ fn gigabytes_go_through_two_pipes_in_constant_memory() {
     });
 }
 
-/// A folder of the test's own, what is in it, and a file there that must not come to be.
+/// A folder for the files of one test.
 struct Desk(PathBuf);
 
 impl Desk {
@@ -151,7 +152,7 @@ impl Desk {
     }
 }
 
-/// Encrypts a file, as a person at a terminal does, whom `script` plays; what they see.
+/// Encrypts a file at a terminal that `script` provides. Returns what the terminal showed.
 fn seen_at_a_terminal(tool: &Tool, plain: &str, sealed: &str) -> String {
     let line = format!("{} encrypt --key {WITNESS} {plain} -o {sealed}", binary("claviger").unwrap().display());
     let mut script = Command::new("script");
@@ -184,7 +185,7 @@ fn a_file_is_encrypted_to_its_end_though_the_node_is_lost_that_gave_its_key() {
         for _ in 0..64 {
             stdin.write_all(blocks.next()).unwrap();
         }
-        assert_eq!(desk.holds().len(), 1, "it is being written beside its place");
+        assert_eq!(desk.holds().len(), 1, "the output goes to a temporary file first");
         assert!(!Path::new(&desk.path("out")).exists());
         cluster.node_mut(2).unwrap().kill().unwrap();
         for _ in 0..64 {
@@ -202,7 +203,7 @@ fn a_file_is_encrypted_to_its_end_though_the_node_is_lost_that_gave_its_key() {
     });
 }
 
-/// Sends all frames, and puts the answers together.
+/// Sends all frames on a streaming call, and concatenates the bytes of the responses.
 async fn at_a_node<Frame, Answer>(
     frames: Vec<Frame>,
     call: impl AsyncFnOnce(tokio_stream::Iter<std::vec::IntoIter<Frame>>) -> Result<Response<Streaming<Answer>>, Status>,

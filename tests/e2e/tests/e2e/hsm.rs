@@ -1,5 +1,5 @@
-//! Nodes that open with nobody there, with real processes: by their HSMs (SoftHSM) after a power cut, and by open peers where
-//! that is wanted; what people have sealed waits for people.
+//! Unattended opening with real processes: by HSM (SoftHSM) after a power cut, and by open peers if configured. A node
+//! that an operator has sealed stays sealed until custodians open it.
 
 use claviger_harness::approval::approved;
 use claviger_harness::cluster::{Cluster, SETTLED_WITHIN, THRESHOLD};
@@ -41,7 +41,7 @@ async fn all_start_again(cluster: &mut Cluster) {
     cluster.start_nodes().await.unwrap();
 }
 
-/// Starts a node again, which says that in its new life.
+/// Restarts a node, and waits until the new process logs `text`.
 async fn starts_again_saying(cluster: &mut Cluster, node: u64, text: &str) {
     cluster.node_mut(node).unwrap().kill().unwrap();
     let before = said(cluster, node, text);
@@ -54,21 +54,21 @@ async fn all_open(cluster: &Cluster) {
     cluster.settled("every node is open", open).await.unwrap();
 }
 
-/// Waits until a node says that of its HSM.
+/// Waits until a node reports this state of its HSM.
 async fn says_of_its_hsm(cluster: &Cluster, node: u64, word: &str) {
     let (line, since) = (cluster.line(node, &cluster.operator).await.unwrap(), Instant::now());
     while line.seal().get_seal_status(GetSealStatusRequest {}).await.unwrap().into_inner().hsm != word {
-        assert!(since.elapsed() < SETTLED_WITHIN, "node {node} does not come to say {word}");
+        assert!(since.elapsed() < SETTLED_WITHIN, "node {node} does not report the HSM state {word}");
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-/// How often a node has written that to its log so far.
+/// How often `text` occurs in a node's log so far.
 fn said(cluster: &Cluster, node: u64, text: &str) -> usize {
     cluster.node(node).unwrap().log().unwrap().matches(text).count()
 }
 
-/// Waits until it has so often, in all its lives.
+/// Waits until `text` occurs `times` times in a node's log, counted across restarts.
 async fn logs(cluster: &Cluster, node: u64, text: &str, times: usize) {
     cluster.node(node).unwrap().comes_to_log(text, times).await.unwrap();
 }
@@ -96,7 +96,7 @@ fn after_a_power_cut_the_cluster_comes_up_with_nobody_there() {
     });
 }
 
-/// A credential of systemd's is there only while the node runs, and its file on the disk is root's.
+/// A systemd credential exists only while the node runs, and its file on disk belongs to root.
 #[test]
 fn a_key_is_made_with_the_pin_from_standard_input() {
     let mut cluster = Cluster::prepare(1, "hsm-key").unwrap();
@@ -128,7 +128,7 @@ fn what_people_have_sealed_no_hsm_opens() {
         cluster.open().await.unwrap();
         cluster.tool(&cluster.operator).must(&["operator", "seal", "--all"]).unwrap();
         all_end(&mut cluster);
-        // The third may not have noted yet that people had opened it.
+        // Node 3 may not have recorded yet that custodians had opened it.
         let as_a_whole = "the cluster was sealed as a whole";
         let before = [1, 2].map(|node| (node, said(&cluster, node, as_a_whole)));
         cluster.start_nodes().await.unwrap();
@@ -210,10 +210,10 @@ fn open_nodes_open_one_that_starts_again_and_not_what_people_have_sealed() {
         cluster.node_mut(2).unwrap().kill().unwrap();
         cluster.restart(2).await.unwrap();
         logs(&cluster, 2, "other nodes have opened this node", 1).await;
-        // One that has founded nothing asks for them when it is opened.
+        // A node that did not initialize the cluster runs the known-answer tests when it is opened.
         logs(&cluster, 2, "every algorithm gives its known answer", 2).await;
         let gave = |node| metric(&cluster, node, "claviger_peers_reopened_total").unwrap() > Some(0.0);
-        assert!(gave(1) || gave(3), "whoever gave it the root key counts that");
+        assert!(gave(1) || gave(3), "the node that sent the root key counts it");
         let pages = |node| {
             let auditor = cluster.tool_at(node, &cluster.auditor).unwrap();
             auditor.must(&["--output", "json", "audit", "tail", "--last", "100"]).unwrap().text()

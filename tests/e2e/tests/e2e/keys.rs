@@ -319,7 +319,7 @@ fn destroyed_material_leaves_the_log_and_the_table_files() {
     let folder = Folder::new("destroyed").unwrap();
     let (node, Banner { administrator, .. }) = development_node(&folder);
     shell(&folder, "admin key create doomed --destroy-after 1s; admin operator snapshot save --out before.snapshot");
-    // The only record of material: its key has 49 bytes, and its ciphertext begins within the 30 behind.
+    // Find the only material record: its key has 49 bytes, and its ciphertext starts within the next 30.
     let snapshot = fs::read(folder.join("before.snapshot")).unwrap();
     let record = memmem::find(&snapshot, &[&[49, Table::Material as u8][..], &[0; 16]].concat()).unwrap();
     let sealed = &snapshot[record + 120..record + 152];

@@ -27,7 +27,7 @@ fn operator(cluster: &Cluster, words: &[&str]) -> String {
     cluster.tool(&cluster.administrator).must(&words).unwrap().text()
 }
 
-/// What an operator's line that must fail says.
+/// Runs an `operator` command that must fail, and returns its error message.
 fn refused(cluster: &Cluster, words: &[&str]) -> String {
     let words: Vec<&str> = [&["operator"], words].concat();
     let ran = cluster.tool(&cluster.administrator).run(&words).unwrap();
@@ -58,7 +58,7 @@ fn a_cluster_of_three_grows_to_five_and_bears_the_loss_of_two() {
         cluster.leader(None).await.unwrap();
         let line = cluster.tool_at(5, &cluster.administrator).unwrap();
         line.must(&["key", "create", "tenants/default/keys/after"]).unwrap();
-        // A node whose address has changed says so itself: nobody edits anything.
+        // A node announces its own new address, so no other configuration is edited.
         cluster.node_mut(4).unwrap().stop(READY_WITHIN).unwrap();
         let moved = claviger_harness::node::Addresses::free().unwrap();
         let node = cluster.node_mut(4).unwrap();
@@ -70,8 +70,8 @@ fn a_cluster_of_three_grows_to_five_and_bears_the_loss_of_two() {
     });
 }
 
-/// All are off at once and come back there. What each remembers of the others is wrong from then on; what it is configured
-/// with is right.
+/// Stops all nodes, and restarts them at the addresses `to`. The peer addresses that they have stored are then stale,
+/// and only their configuration is correct.
 async fn moved(cluster: &mut Cluster, to: [SocketAddrV4; 3]) {
     for id in 1..=3 {
         cluster.node_mut(id).unwrap().stop(READY_WITHIN).unwrap();
@@ -102,7 +102,7 @@ fn a_whole_cluster_moves_to_where_nobody_was_and_each_takes_the_address_of_anoth
     });
 }
 
-/// Puts a new node in the place of another, with the one verb for it; what that says.
+/// Replaces node `old` by a new node with `operator replace`. Returns the command's output.
 async fn replaces(cluster: &mut Cluster, old: u64, new: u64) -> String {
     let ticket = cluster.folder.join(format!("node-{new}.ticket"));
     let (tool, file) = (cluster.tool(&cluster.administrator), ticket.clone());
@@ -132,7 +132,7 @@ fn a_dead_node_is_replaced_in_one_verb_and_never_listened_to_again() {
         let status = cluster.settled("replaced", |nodes| votes(nodes) == [1, 2, 4]).await.unwrap();
         assert_eq!(wanted(&status.nodes, 3), Some(MemberRole::Retired));
         create(&cluster, "tenants/default/keys/under-the-renewed-key").await.unwrap();
-        // Who comes back is told, and ends.
+        // A removed node that comes back learns of its removal, and exits.
         let gone = cluster.node_mut(3).unwrap();
         let folder = claviger_harness::folder::Folder::new("replaced-3").unwrap();
         gone.start(&folder).unwrap();
@@ -143,7 +143,7 @@ fn a_dead_node_is_replaced_in_one_verb_and_never_listened_to_again() {
         for id in [1, 2, 4] {
             cluster.node_mut(id).unwrap().stop(READY_WITHIN).unwrap();
         }
-        // The removed node remembers, though no member could tell it now.
+        // The removed node remembers its removal, although no member is running to report it.
         let gone = cluster.node_mut(3).unwrap();
         gone.start(&folder).unwrap();
         assert_eq!(gone.wait_end(Duration::from_secs(30)).unwrap().0, 3);
@@ -156,7 +156,7 @@ fn a_dead_node_is_replaced_in_one_verb_and_never_listened_to_again() {
     });
 }
 
-/// Entries that a node which is off must lack, and some more, so that nobody takes it for one that has caught up.
+/// Entries that a stopped node must lack, with a margin, so that it does not count as caught up.
 const FAR_BEHIND: u64 = 400;
 
 #[test]
@@ -195,10 +195,11 @@ fn the_lead_is_handed_over_and_a_living_leader_is_removed() {
         let (first, _) = cluster.leader(None).await.unwrap();
         operator(&cluster, &["transfer-leader"]);
         let (leader, _) = cluster.leader(Some(first)).await.unwrap();
-        // One does not hear of the removal, and is named.
+        // One node misses the removal, and the command must name it.
         let away = (1..=4).find(|id| ![first, leader].contains(id)).unwrap();
         cluster.node_mut(away).unwrap().kill().unwrap();
-        // The leader itself takes its vote, and sends on whoever wants it to retire itself: nobody would answer it any more.
+        // The leader gives up its own vote, but refers the retirement to another node, because no member would answer
+        // it afterwards.
         let alone = cluster.tool_at(leader, &cluster.administrator).unwrap();
         let alone = alone.run(&["operator", "remove", &leader.to_string(), "--yes"]).unwrap();
         assert_ne!(alone.code, 0);
@@ -209,9 +210,9 @@ fn the_lead_is_handed_over_and_a_living_leader_is_removed() {
         let mut of_who_leaves = silent_peer(settings(first), settings(leader)).await.unwrap();
         let said = operator(&cluster, &["remove", &leader.to_string(), "--yes"]);
         let ends = tokio::time::timeout(Duration::from_secs(20), of_who_leaves.read_u8()).await;
-        assert!(matches!(ends, Ok(Err(_))), "a live connection of who has left is closed");
+        assert!(matches!(ends, Ok(Err(_))), "the removed node's connection is closed");
         let lasts = tokio::time::timeout(Duration::from_millis(100), of_who_stays.read_u8()).await;
-        assert!(lasts.is_err(), "the other one, which is older, is not: {lasts:?}");
+        assert!(lasts.is_err(), "the older connection of a member stays open: {lasts:?}");
         let unheard = format!("node {leader} is retired; not confirmed by {away}: until then");
         assert!(said.contains(&unheard), "{said}");
         let gone = cluster.node_mut(leader).unwrap();
@@ -237,7 +238,7 @@ fn refuses_tickets_that_are_spent_and_changes_that_would_stop_the_cluster() {
         assert!(refused(&cluster, &["join", "3", "--ticket", path(&file)]).contains("no node ever had"));
         assert!(refused(&cluster, &["promote", "9"]).contains("not a member"));
         cluster.join(4).await.unwrap();
-        // The same ticket for another number, and once more on another disk.
+        // Reuse the ticket: for another node id, and then on an empty disk.
         let spent = cluster.folder.join("node-4.ticket");
         cluster.newcomer(5).unwrap().ticket = Some(spent.clone());
         assert!(
@@ -259,7 +260,7 @@ fn refuses_tickets_that_are_spent_and_changes_that_would_stop_the_cluster() {
         let log = stranger.log().unwrap();
         assert!(log.contains("this join ticket was used"), "{log}");
         cluster.nodes.pop();
-        // Two of three are reached: without one more of them nothing could be decided.
+        // Only two of three voters are reachable. Removing one of them would lose the majority.
         cluster.node_mut(2).unwrap().kill().unwrap();
         cluster.leader(Some(2)).await.unwrap();
         let said = refused(&cluster, &["remove", "3", "--wait", "5", "--yes"]);
@@ -318,7 +319,7 @@ fn a_node_that_is_down_is_logged_once_and_its_return_too() {
     });
 }
 
-/// Longest that no write may be answered while all votes move: other tests' processes take their time, too.
+/// Longest allowed gap between acknowledged writes while all votes move. It leaves room for other tests' processes.
 const SWITCH_MS_MAX: f64 = 3_000.0;
 
 #[test]
@@ -353,7 +354,7 @@ fn all_votes_move_to_other_nodes_and_back_and_no_write_is_lost() {
         let said = refused(&cluster, &["promote", "1", "--in-place-of", "4,5,6"]);
         assert!(said.contains("only node 1 would vote") && said.contains("--yes"), "{said}");
         let journal = read(&worker.stop().await.unwrap()).unwrap();
-        // What those have that vote now is all that there is.
+        // Kill the former voters, so that only the data of the new voters is left.
         for id in [1, 2, 3] {
             cluster.node_mut(id).unwrap().kill().unwrap();
         }

@@ -1,4 +1,4 @@
-//! What a node's process holds and shows, as root of its host sees it: keys while it is open, and none when it is sealed.
+//! Searches a node's memory as root: the keys are there while the node is open, and gone when it is sealed.
 
 use claviger_harness::canaries::{Canaries, Canary, work_out};
 use claviger_harness::ceremony::open_share;
@@ -9,12 +9,12 @@ use claviger_harness::stage::{WITNESS, alone, create, encrypt};
 use claviger_proto::v1::SealState;
 use std::io::Write;
 
-/// Whether this test may read another process' memory. Where everything must be there, it must.
+/// Whether this test may read another process' memory. In CI it must, or the test fails.
 fn may_search() -> bool {
     let root = rustix::process::geteuid().is_root();
     assert!(root || std::env::var("CI").as_deref() != Ok("true"), "CI=true, and memory is not searched without root");
     if !root {
-        std::io::stderr().write_all(b"NOTHING WAS SEARCHED: that wants root\n").unwrap();
+        std::io::stderr().write_all(b"NOTHING WAS SEARCHED: this test needs root\n").unwrap();
     }
     root
 }
@@ -23,21 +23,21 @@ fn pid(cluster: &Cluster, node: u64) -> u32 {
     cluster.node(node).unwrap().pid().unwrap()
 }
 
-/// Which of them stand in that node's memory.
+/// The canaries that occur in a node's memory, with their addresses.
 fn found(cluster: &Cluster, node: u64, canaries: &[&Canary]) -> Vec<(&'static str, Vec<u64>)> {
     let wanted: Vec<_> = canaries.iter().map(|canary| canary.bytes).collect();
     let places = search(pid(cluster, node), &wanted).unwrap();
     canaries.iter().map(|canary| canary.name).zip(places).filter(|(_, places)| !places.is_empty()).collect()
 }
 
-/// Where whoever may look at the process, or at its log, would read it.
+/// A node's command line, environment and log, concatenated.
 fn shown(cluster: &Cluster, node: u64) -> Vec<u8> {
     let of_process = ["cmdline", "environ"].map(|file| format!("/proc/{}/{file}", pid(cluster, node)));
     let log = cluster.node(node).unwrap().log().unwrap().into_bytes();
     of_process.iter().map(|file| std::fs::read(file).unwrap()).chain([log]).flatten().collect()
 }
 
-/// A secret as it would be written: raw, as hexadecimal, in base64, and as Rust prints bytes.
+/// The encodings in which a secret could leak: raw, hexadecimal, base64, and Rust's `Debug` of bytes.
 fn written(bytes: &[u8]) -> Vec<Vec<u8>> {
     let base64 = |table: [u8; 2]| {
         let digits = (b'A'..=b'Z').chain(b'a'..=b'z').chain(b'0'..=b'9').chain(table).collect::<Vec<u8>>();
@@ -99,10 +99,10 @@ fn keys_are_in_memory_while_a_node_is_open_and_gone_when_it_is_sealed() {
             let open = found(&cluster, node, &all);
             let names: Vec<_> = open.iter().map(|(name, _)| *name).collect();
             let meant: Vec<_> = held.iter().map(|canary| canary.name).collect();
-            assert_eq!(names, meant, "node {node}: what an open node has, and the unsealing secret never");
+            assert_eq!(names, meant, "node {node}: an open node has its keys, but never the unsealing secret");
         }
         for node in 1..=3 {
-            // Its answer comes when the keys are wiped.
+            // The command returns after the keys are wiped.
             cluster.tool_at(node, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
         }
         cluster.settled("sealed", |nodes| nodes.iter().all(|n| n.state() == SealState::Sealed)).await.unwrap();

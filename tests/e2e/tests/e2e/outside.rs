@@ -1,5 +1,5 @@
-//! The demo's claims, seen from outside. Its report is only where to look: this test finds the processes itself, asks
-//! the nodes itself, kills by process id itself, and computes the gaps from the clients' journals by itself.
+//! Checks the demo's claims independently. The demo's report only says where to look: this test finds the processes,
+//! queries the nodes, kills a leader by process id, and computes the gaps from the clients' journals.
 
 use claviger_client::{Client, Config, Files};
 use claviger_demo::demo::report::Report;
@@ -22,7 +22,7 @@ use tempfile::TempDir;
 const WITHIN: Duration = Duration::from_secs(20);
 const LONGEST_GAP_MS: f64 = 15_000.0;
 
-/// What the demo left running. Dropped, it is ended, and removed with everything else that the demo made.
+/// The cluster that the demo left running. Dropping it kills the nodes and removes the demo's files.
 struct Left {
     home: TempDir,
     folder: PathBuf,
@@ -96,14 +96,14 @@ fn processes(folder: &Path) -> BTreeMap<u64, u32> {
     pids.filter(|pid| is_ours(*pid, folder)).filter_map(node).collect()
 }
 
-/// Where a node listens for callers, out of its own configuration file.
+/// Reads a node's client address from its configuration file.
 fn address(folder: &Path, node: u64) -> SocketAddrV4 {
     let text = std::fs::read_to_string(folder.join(format!("node-{node}/clavigerd.toml"))).unwrap();
     let line = text.lines().find_map(|l| l.strip_prefix("clients = ")).unwrap();
     line.trim_matches('"').parse().unwrap()
 }
 
-/// Runs it in a folder of ours, so that whatever it leaves can be found, even when it fails.
+/// Runs the demo in a temporary folder, so that its leftovers can be found even if it fails.
 fn run_the_demo() -> (Report, Left) {
     let home = tempfile::tempdir().unwrap();
     let mut left = Left { home, folder: PathBuf::new(), addresses: BTreeMap::new(), processes: BTreeMap::new() };
@@ -120,7 +120,7 @@ fn run_the_demo() -> (Report, Left) {
     (report, left)
 }
 
-/// One line of a journal, read without the harness's own words for it.
+/// Time and key name of each successful attempt in a journal. Parses it without the harness's types.
 fn successes(journal: &Path) -> Vec<(u64, String)> {
     let text = std::fs::read_to_string(journal).unwrap();
     let lines = text.lines().map(|l| serde_json::from_str::<serde_json::Value>(l).unwrap());
@@ -128,7 +128,7 @@ fn successes(journal: &Path) -> Vec<(u64, String)> {
     good.map(|l| (l["answered_us"].as_u64().unwrap(), l["what"].as_str().unwrap().to_owned())).collect()
 }
 
-/// The longest silence that touches the time after the kill, in milliseconds.
+/// The longest gap between two successes that ends after the kill, in milliseconds.
 fn silence_ms(journal: &Path, killed_us: u64) -> f64 {
     let times: Vec<u64> = successes(journal).into_iter().map(|(at, _)| at).collect();
     assert!(times.iter().any(|t| *t < killed_us), "no success before the kill");
@@ -171,7 +171,7 @@ fn the_demo_says_where_it_failed() {
     let told = String::from_utf8_lossy(&out.stdout).into_owned();
     assert_eq!(out.status.code(), Some(1), "{told}");
     assert!(told.contains("FAILED at step 1"), "{told}");
-    assert!(!beside("demo.json").exists(), "a story that failed has no report");
+    assert!(!beside("demo.json").exists(), "a failed demo writes no report");
     assert_eq!(std::fs::read_dir(beside("tmp")).unwrap().count(), 0, "something is left");
 }
 
@@ -191,12 +191,12 @@ async fn the_report_agrees_with_what_is_there(report: &Report, left: &Left) {
         [(&report.gaps.encrypt_journal, report.gaps.encrypt_ms), (&report.gaps.create_journal, report.gaps.create_ms)]
     {
         let ours = silence_ms(journal, killed.at_us);
-        assert!((ours - told).abs() < 0.01 && ours < LONGEST_GAP_MS, "told {told} ms, found {ours} ms");
+        assert!((ours - told).abs() < 0.01 && ours < LONGEST_GAP_MS, "reported {told} ms, found {ours} ms");
     }
     all_there(left, &report.gaps.create_journal).await;
 }
 
-/// Every key whose creation the journal says was acknowledged can be read.
+/// Asserts that every key whose creation the journal records as acknowledged can be read.
 async fn all_there(left: &Left, journal: &Path) {
     let admin = left.client(left.credentials("operator", "root"));
     let acknowledged = successes(journal);

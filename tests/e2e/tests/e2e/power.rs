@@ -1,5 +1,4 @@
-//! The power goes for all nodes at once, or for the leader while much is asked of it; and what exit statuses and gauges say while
-//! nothing is open.
+//! Kills all nodes at once, or the leader under load. Also checks exit statuses and gauges while no node is open.
 
 use claviger_client::{Client, Error, Pipeline};
 use claviger_harness::cluster::{Cluster, SETTLED_WITHIN};
@@ -37,13 +36,13 @@ fn gauge(cluster: &Cluster, node: u64, name: &str) -> f64 {
     metric(cluster, node, name).unwrap().unwrap_or_else(|| panic!("no {name} at node {node}"))
 }
 
-/// Streams that were opened.
+/// Pipeline streams opened so far, at all nodes together.
 fn streams(cluster: &Cluster) -> f64 {
     const OPENED: &str = "claviger_requests_total{operation=\"Pipeline\",outcome=\"ok\"}";
     cluster.nodes.iter().filter_map(|node| metric(cluster, node.id(), OPENED).unwrap()).sum()
 }
 
-/// Encrypts again and again until told to end; every answer must be a yes.
+/// Encrypts in a loop until `ended` is set. Every call must succeed.
 fn keep_calling(client: &Client, ended: &Arc<AtomicBool>, done: &Arc<AtomicUsize>) -> JoinHandle<Vec<Vec<u8>>> {
     let (client, ended, done) = (client.clone(), ended.clone(), done.clone());
     tokio::spawn(async move {
@@ -65,12 +64,12 @@ async fn more(done: &AtomicUsize, count: usize) {
     }
 }
 
-/// Many calls at once share a stream; whatever is on it when its node dies is answered by another.
+/// Concurrent calls share a stream. If its node dies, another node answers the calls that were in flight.
 #[test]
 fn calls_that_share_a_stream_are_answered_over_a_killed_leader() {
     STAGE.play(async |cluster| {
         let ((leader, _), before) = (cluster.leader(None).await.unwrap(), streams(cluster));
-        // Each client draws by lot which node it asks first, and so where its stream leads.
+        // Each client picks its first node at random, and its stream goes to that node.
         let clients = [(); CLIENTS].map(|()| load::client(cluster, &cluster.service).unwrap());
         let (ended, done) = (Arc::default(), Arc::default());
         let callers = clients.iter().flat_map(|client| std::iter::repeat_n(client, CALLERS));
@@ -94,7 +93,7 @@ fn calls_that_share_a_stream_are_answered_over_a_killed_leader() {
     });
 }
 
-/// A stream that its caller opened ends with its node: every item is answered, or its caller hears of the end.
+/// A stream that the caller opened itself ends with its node: each item gets a response, or the caller gets an error.
 #[test]
 fn a_stream_says_so_when_its_node_is_killed() {
     STAGE.play(async |cluster| {
@@ -122,7 +121,7 @@ fn a_stream_says_so_when_its_node_is_killed() {
             }
         };
         assert!(matches!(ended, Error::Unavailable { .. }), "{ended}");
-        assert!(sending.await.unwrap() >= 300, "whoever sends hears of it too");
+        assert!(sending.await.unwrap() >= 300, "the sender gets the error too");
 
         let Pipeline { asks, mut answers } = client.pipeline().await.unwrap();
         asks.encrypt(1, WITNESS, b"x".to_vec(), &[]).await.unwrap();
@@ -143,7 +142,7 @@ fn a_power_cut_loses_nothing_and_opens_nothing() {
         for node in &mut cluster.nodes {
             node.kill().unwrap();
         }
-        assert_eq!(exit_status(cluster, 2), 1, "nobody answers");
+        assert_eq!(exit_status(cluster, 2), 1, "no node answers");
 
         cluster.start_nodes().await.unwrap();
         cluster.leader(None).await.unwrap();

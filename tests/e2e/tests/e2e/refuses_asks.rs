@@ -1,4 +1,4 @@
-//! Asks that cannot be answered: each gets its own clear error, and nothing is lost.
+//! Invalid requests: each gets its own clear error, and nothing is lost.
 
 use claviger_harness::cluster::Cluster;
 use claviger_harness::pki::{Credentials, uri};
@@ -96,7 +96,7 @@ fn refuses_one_item_of_a_batch_alone() {
             .collect();
         assert_eq!(came, ["encrypted", "NotFound not_found", "encrypted", "InvalidArgument bad_name"]);
 
-        // At another node, and the context of the second is forgotten at first.
+        // Decrypt at another node. The second ciphertext is sent without its context first.
         let other = cluster.line(2, &cluster.service).await.unwrap();
         let (one, two) = (&ciphertexts[0], &ciphertexts[1]);
         let asks = vec![decrypting(one, vec![]), decrypting(two, vec![]), decrypting(two, vec![pair("a", "b")])];
@@ -130,7 +130,7 @@ fn refuses_unknown_names() {
         assert_eq!(refusal(admin.keys().get_key(ask).await), said(Code::NotFound, "not_found"));
         let ask = RotateKeyRequest { name: absent(), ..Default::default() };
         assert_eq!(refusal(admin.keys().rotate_key(ask).await), said(Code::NotFound, "not_found"));
-        // Whoever may not know gets the same answer for what is absent and for what is not theirs.
+        // A caller without the right cannot tell a missing key from a forbidden one.
         let ask = EncryptRequest { name: "tenants/others/keys/absent".into(), ..Default::default() };
         assert_eq!(refusal(service.crypto().encrypt(ask).await), said(Code::PermissionDenied, "denied"));
     });
@@ -320,7 +320,7 @@ fn refuses_what_no_role_allows() {
 #[test]
 fn refuses_passed_deadlines() {
     STAGE.unharmed(async |cluster| {
-        // Three million bytes there and back take longer than a timer's tick, which a small call may be answered within.
+        // A small call could finish within one timer tick. Three megabytes there and back take longer.
         let (service, started) = (line(cluster, &cluster.service).await, Instant::now());
         let requests = vec![encrypting(&[7; 64 << 10], vec![]); 47];
         let ask = within(claviger_proto::v1::BatchEncryptRequest { requests, read: None }, Duration::from_micros(1));
@@ -330,8 +330,8 @@ fn refuses_passed_deadlines() {
     });
 }
 
-/// A barrier shows the newest revision that there is: one that is ahead of it is of another cluster, or of a generation that
-/// was given up, and waiting for it would be for ever.
+/// A read index covers the newest revision. A higher revision comes from another cluster or an abandoned generation, so
+/// waiting for it would never end.
 #[test]
 fn refuses_a_revision_that_nobody_has() {
     STAGE.unharmed(async |cluster| {
@@ -343,8 +343,8 @@ fn refuses_a_revision_that_nobody_has() {
     });
 }
 
-/// A caller whose deadline passes does not know whether the change was made. Asking again under the same request id is
-/// safe, and tells.
+/// After its deadline, a caller does not know whether the change was made. Repeating the call with the same request id
+/// is safe, and returns the outcome.
 #[test]
 fn refuses_to_make_a_key_twice_after_passed_deadlines() {
     const LATE: &str = "tenants/default/keys/late";

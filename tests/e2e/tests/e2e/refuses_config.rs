@@ -1,4 +1,4 @@
-//! Configurations with mistakes: named by file, line and key, all at once, before anything is touched.
+//! Invalid configurations: all errors are reported at once with file, line and key, before the node touches anything.
 
 use claviger_harness::cluster::Cluster;
 use claviger_harness::stage::alone;
@@ -11,7 +11,8 @@ fn clavigerd(verb: &str, config: &Path) -> Output {
     Command::new(binary("clavigerd").unwrap()).arg(verb).arg("--config").arg(config).output().unwrap()
 }
 
-/// `check` and `run` both refuse the text with these words, and no data folder appears.
+/// Asserts that `check` and `run` both refuse the configuration `text` with the `expected` messages, and create no data
+/// folder.
 fn refused(cluster: &Cluster, text: &str, words: &[&str]) {
     let node = &cluster.nodes[0];
     let file = node.config().with_file_name("bad.toml");

@@ -1,5 +1,5 @@
-//! Disks that are wiped, swapped, full or broken: the node is refused or ends by name, the others go on, and nothing
-//! that was acknowledged is lost.
+//! Disks that are wiped, swapped, full or broken: the node is refused or exits with the cause, the others continue, and
+//! no acknowledged write is lost.
 
 use claviger_client::{Client, v1::CreateKeyRequest};
 use claviger_harness::cluster::Cluster;
@@ -18,7 +18,7 @@ use tonic::Code;
 const SHIM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/shim.c");
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
 
-/// An open cluster whose third node stands on whatever `prepare` puts under it.
+/// Starts an open cluster. `prepare` runs first, and may give the third node another disk.
 async fn opened(purpose: &str, prepare: impl FnOnce(&mut Cluster)) -> Cluster {
     let mut cluster = Cluster::prepare(3, purpose).unwrap();
     prepare(&mut cluster);
@@ -30,11 +30,11 @@ async fn opened(purpose: &str, prepare: impl FnOnce(&mut Cluster)) -> Cluster {
     cluster
 }
 
-/// Creates keys until `enough`; answers those that were acknowledged.
+/// Creates keys until `enough` is true. Returns the acknowledged ones.
 async fn create_until(client: &Client, prefix: &str, mut enough: impl FnMut() -> bool) -> Vec<String> {
     let (mut made, started, mut number) = (Vec::new(), Instant::now(), 0);
     while !enough() {
-        assert!(started.elapsed() < ENDS_WITHIN, "nothing came of {number} keys");
+        assert!(started.elapsed() < ENDS_WITHIN, "timed out after {number} keys");
         number += 1;
         let name = format!("tenants/default/keys/{prefix}-{number}");
         let ask = CreateKeyRequest { name: name.clone(), ..Default::default() };
@@ -45,7 +45,8 @@ async fn create_until(client: &Client, prefix: &str, mut enough: impl FnMut() ->
     made
 }
 
-/// The third node's disk fails while keys are made: it ends and says why; then the disk is mended and the node is back.
+/// Fails the third node's disk while keys are created. The node must exit and log one of `expected`. After the disk is
+/// repaired, the node must rejoin.
 async fn third_disk_fails(mut cluster: Cluster, words: &[&str], fail: impl FnOnce(), mend: impl FnOnce()) {
     let client = load::client(&cluster, &cluster.administrator).unwrap();
     let before = encrypt(&cluster, 1, WITNESS, b"before").await.unwrap();
@@ -56,7 +57,7 @@ async fn third_disk_fails(mut cluster: Cluster, words: &[&str], fail: impl FnOnc
         made.extend(create_until(&client, "during", || third.has_ended().unwrap()).await);
     }
     let (code, log) = cluster.node_mut(3).unwrap().wait_end(ENDS_WITHIN).unwrap();
-    assert_ne!(code, 0, "a node with a broken disk must not end well");
+    assert_ne!(code, 0, "a node with a broken disk must not exit with status 0");
     assert!(words.iter().any(|w| log.contains(w)), "the log does not name the cause ({words:?}): {log}");
     let mut more = 0..5;
     made.extend(create_until(&client, "after", || more.next().is_none()).await);
@@ -108,8 +109,9 @@ fn refuses_to_go_on_when_writes_find_no_space() {
     });
 }
 
-/// The same with a real file system that fills up. What RocksDB had reserved may last for a while, the audit book has
-/// reserved nothing: the node refuses, or ends. Where nothing may be mounted, the test above has said what there is to say.
+/// The same with a real file system that fills up. RocksDB's reserved space may last a while, but the audit log
+/// reserves none, so the node refuses calls or exits. If this process may not mount, only the test above covers this
+/// case.
 #[test]
 fn refuses_requests_when_the_file_system_is_full() {
     alone(async {
@@ -142,7 +144,7 @@ fn refuses_requests_when_the_file_system_is_full() {
     });
 }
 
-/// The third node answers with the reason, or has ended and named it.
+/// Waits until the third node refuses a call because its disk is full, or has exited and logged that cause.
 async fn refuses_soon(cluster: &mut Cluster) {
     let started = Instant::now();
     while !cluster.node_mut(3).unwrap().has_ended().unwrap() {
@@ -174,7 +176,7 @@ fn refuses_a_wiped_disk_with_an_old_id() {
         let made = create_until(&client, "wiped", || rounds.next().is_none()).await;
         assert_eq!(made.len(), 20, "two nodes are a majority");
         stays_outside(&mut cluster).await;
-        // With one voter left the wiped node makes no majority with it.
+        // With one voter left, the wiped node must not complete a majority.
         cluster.node_mut(2).unwrap().kill().unwrap();
         assert!(
             create(&cluster, "tenants/default/keys/of-one").await.is_err(),
@@ -193,7 +195,7 @@ fn refuses_a_wiped_disk_with_an_old_id() {
     });
 }
 
-/// The third node runs with a disk that nobody enrolled: it has nothing of the cluster, and says why.
+/// Asserts that the third node, running on an empty disk, stays uninitialized and logs why.
 async fn stays_outside(cluster: &mut Cluster) {
     let node = cluster.node_mut(3).unwrap();
     if !node.has_ended().unwrap() {
@@ -204,7 +206,7 @@ async fn stays_outside(cluster: &mut Cluster) {
     }
     let admin = cluster.line(3, &cluster.administrator).await.unwrap();
     let ask = InitializeRequest { threshold: 2, administrators: vec![uri("operator", "root")], ..Default::default() };
-    assert!(admin.seal().initialize(ask).await.is_err(), "a wiped node founded something");
+    assert!(admin.seal().initialize(ask).await.is_err(), "a wiped node initialized a cluster");
     let (started, named) = (Instant::now(), "this disk holds no data of a cluster");
     while !cluster.node(3).unwrap().log().unwrap().contains(named) {
         assert!(started.elapsed() < ENDS_WITHIN, "node 3 does not say what is wrong with it");
@@ -243,7 +245,7 @@ fn refuses_a_data_folder_of_another_cluster_or_node() {
     });
 }
 
-/// Two clusters of the same name are still two: what tells them apart is their lineage.
+/// Two clusters with the same name still differ in their lineage.
 #[test]
 fn refuses_a_data_folder_of_a_cluster_with_the_same_name() {
     alone(async {
@@ -268,7 +270,7 @@ fn refuses_a_data_folder_of_a_cluster_with_the_same_name() {
     });
 }
 
-/// Ends a cluster and keeps one of its data folders.
+/// Stops a cluster, and moves one of its data folders to `keep`.
 fn drop_all_but_data(mut cluster: Cluster, data: &Path, keep: &Path) {
     for node in &mut cluster.nodes {
         node.kill().unwrap();
@@ -276,7 +278,7 @@ fn drop_all_but_data(mut cluster: Cluster, data: &Path, keep: &Path) {
     std::fs::rename(data, keep).unwrap();
 }
 
-/// The third node, with a foreign folder, ends, or stays of another lineage, never joined by ours.
+/// Asserts that the third node, started on another cluster's data folder, exits or keeps that cluster's lineage.
 async fn takes_no_part(cluster: &mut Cluster, ours: &[u8]) {
     let (folder, node) = (&cluster.folder, &mut cluster.nodes[2]);
     node.start(folder).unwrap();
@@ -301,7 +303,7 @@ async fn ends_by_name(cluster: &mut Cluster, word: &str) {
     node.start(folder).unwrap();
     let said_before = node.log().unwrap().len();
     let (code, log) = node.wait_end(ENDS_WITHIN).unwrap();
-    assert_eq!(code, 3, "people must look before it is started again");
+    assert_eq!(code, 3, "an operator must look before it is restarted");
     let said = &log[said_before..];
     assert!(said.contains(&format!("belongs to {word}")), "the refusal does not say {word:?}: {said}");
 }
@@ -313,7 +315,7 @@ fn refuses_to_vote_on_when_its_data_folder_was_deleted() {
         let third = cluster.node_mut(3).unwrap();
         delete(&third.settings.data);
         let (code, log) = third.wait_end(ENDS_WITHIN).unwrap();
-        assert_eq!(code, 3, "its supervisor leaves it to people: {log}");
+        assert_eq!(code, 3, "its supervisor must not restart it: {log}");
         assert!(log.contains("ERROR") && log.contains("if it was deleted, replace the node"), "{log}");
         create(&cluster, "tenants/default/keys/without-it").await.unwrap();
     });

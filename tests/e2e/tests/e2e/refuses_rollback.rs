@@ -1,5 +1,5 @@
-//! Disks that hold less than they once did: put back from a copy, whole or in part, or with a damaged mark. The node ends,
-//! says why, and votes on nothing; with its own disk it is back. And snapshots that are restored beside a living cluster.
+//! Disks that lost data: restored from a copy, whole or in part, or with a damaged mark file. The node exits with the
+//! cause and does not vote; with its own disk it rejoins. Also restores of a snapshot beside a running cluster.
 
 use claviger_client::v1::CreateKeyRequest;
 use claviger_env::disk::{Batch, Disk, Reading, Space};
@@ -14,9 +14,9 @@ use std::process::Command;
 use std::time::Duration;
 
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
-/// Status of a node that must not be started again before people have looked.
+/// Exit status of a node that must not be restarted before an operator has looked at it.
 const FOR_PEOPLE: i32 = 3;
-/// Whose disk it is.
+/// The node whose disk the tests tamper with.
 const VICTIM: u64 = 3;
 
 async fn opened(purpose: &str) -> Cluster {
@@ -29,7 +29,7 @@ async fn opened(purpose: &str) -> Cluster {
     cluster
 }
 
-/// The victim's folder.
+/// The victim's data folder.
 fn data(cluster: &Cluster) -> PathBuf {
     cluster.node(VICTIM).unwrap().settings.data.clone()
 }
@@ -39,7 +39,7 @@ fn copy(from: &Path, to: &Path) {
     assert!(copied.success(), "{} was not copied", from.display());
 }
 
-/// Puts one folder in another's place; answers where that one is now.
+/// Moves `other` to `place`. Returns the path to which the folder at `place` was moved.
 fn exchange(place: &Path, other: &Path) -> PathBuf {
     let aside = place.with_extension("aside");
     std::fs::rename(place, &aside).unwrap();
@@ -47,7 +47,7 @@ fn exchange(place: &Path, other: &Path) -> PathBuf {
     aside
 }
 
-/// Ten more keys, with or without the victim.
+/// Creates ten more keys, whether or not the victim is running.
 async fn goes_on(cluster: &Cluster, word: &str) {
     let client = load::client(cluster, &cluster.administrator).unwrap();
     for number in 0..10 {
@@ -56,7 +56,7 @@ async fn goes_on(cluster: &Cluster, word: &str) {
     }
 }
 
-/// Starts the victim, which must end by itself and say all of this.
+/// Starts the victim, and asserts that it exits by itself and logs all of `expected`.
 fn ends_saying(cluster: &mut Cluster, words: &[&str]) {
     let folder = &cluster.folder;
     let node = cluster.nodes.iter_mut().find(|node| node.id() == VICTIM).unwrap();
@@ -69,11 +69,11 @@ fn ends_saying(cluster: &mut Cluster, words: &[&str]) {
     }
 }
 
-/// Starts the victim on its own disk, for a moment. A copy was started as often, so that who heard of the copy's last start
-/// refuses this one, which has the same number; the next one has not.
+/// Briefly starts the victim on its own disk to raise its start counter. The copy has used the same start number, so
+/// peers that saw the copy refuse this start. They accept the next one.
 async fn counts_past_the_copy(cluster: &mut Cluster) {
     let _refused = cluster.restart(VICTIM).await;
-    // It may have ended by itself.
+    // It may have exited by itself.
     let _ended = cluster.node_mut(VICTIM).unwrap().kill();
 }
 
@@ -131,7 +131,7 @@ fn refuses_tables_that_are_older_than_their_mark() {
     });
 }
 
-/// The audit book's files.
+/// The files of the audit log.
 fn book(folder: &Path) -> Vec<PathBuf> {
     let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("audit-")).collect()
@@ -154,7 +154,7 @@ fn refuses_to_open_over_a_book_that_was_begun_anew() {
         move_all(&pages, &aside);
         assert_eq!(cluster.restart(VICTIM).await.unwrap(), SealState::Sealed, "it votes and stores");
         assert!(cluster.node(VICTIM).unwrap().log().unwrap().contains(LOST), "it says so at once");
-        // Each refusal is a page, so that the new book is the longer.
+        // Each refusal writes an audit record, so the new audit log grows longer than the old one.
         for _ in 0..200 {
             decrypt_as(&cluster, VICTIM, &cluster.service, WITNESS, &sealed).await.unwrap_err();
         }
@@ -168,8 +168,8 @@ fn refuses_to_open_over_a_book_that_was_begun_anew() {
     });
 }
 
-/// The last record that is stored, changed in its last byte as the database would change it: no checksum says so. Answers what
-/// puts it back.
+/// Flips a bit in the last stored record through the database, so that no checksum detects it. Returns the batch that
+/// undoes the change.
 async fn change_a_record(data: &Path) -> Batch {
     let disk = Rocks::open(data, Box::new(|failed| panic!("{failed}"))).unwrap();
     let of = |space| disk.scan(space, &[], None, 10_000).unwrap().pop().map(|pair| (space, pair));
@@ -224,7 +224,7 @@ fn refuses_a_mark_that_is_damaged_or_gone() {
     });
 }
 
-/// What an operator's line says that node 9 must refuse.
+/// Runs a command at node 9 that must fail, and returns its error message.
 fn refused(cluster: &Cluster, words: &[&str]) -> String {
     let ran = cluster.tool_at(9, &cluster.administrator).unwrap().run(words).unwrap();
     assert_ne!(ran.code, 0, "{words:?}: {}", ran.text());
@@ -258,7 +258,7 @@ fn refuses_a_second_cluster_from_a_snapshot_whose_members_were_not_asked() {
         let consent = ["custodian", "consent", path(&share), "--identity", path(&ada.private)];
         let shown = cluster.tool_at(9, &ada.credentials).unwrap().must(&consent).unwrap().text();
         assert!(shown.contains("NOT ASKED   nodes 1, 2, 3"), "a custodian reads it before they sign: {shown}");
-        // Where it knows whom to ask, it hears them.
+        // With the members' addresses in its configuration, the node finds that they still run.
         let node = cluster.node_mut(9).unwrap();
         node.kill().unwrap();
         node.settings.members.extend(peers);

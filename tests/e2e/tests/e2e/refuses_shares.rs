@@ -1,5 +1,5 @@
-//! Shares of every wrong kind, offered to a sealed cluster: each is refused alone and by name, and three true ones
-//! open it all the same.
+//! Offers every kind of wrong share to a sealed cluster. Each is refused with its bearer's name, and three valid shares
+//! still open the cluster.
 
 use claviger_core::custody::share::{Share, ShareContext};
 use claviger_core::secret::Secret32;
@@ -14,7 +14,7 @@ use claviger_proto::v1::{
 };
 use tonic::{Code, Status};
 
-/// How often somebody asks who wants to keep others from opening the cluster.
+/// How often a caller repeats `BeginUnseal` to try to disrupt the running ceremony.
 const CEREMONIES: u64 = 30;
 
 static STAGE: Stage = Stage::new("shares");
@@ -29,7 +29,7 @@ async fn seal_all(cluster: &Cluster) {
     cluster.settled("sealed", all_sealed).await.unwrap();
 }
 
-/// Seals everything, plays, opens with three true shares, and compares the state with what it was.
+/// Seals all nodes, runs `test`, opens with three valid shares, and asserts that the state is unchanged.
 fn while_sealed(test: impl AsyncFnOnce(&mut Cluster)) {
     STAGE.play(async |cluster| {
         let before = State::read(cluster).await.unwrap();
@@ -46,7 +46,7 @@ fn own(cluster: &Cluster, custodian: &Custodian) -> Share {
     open_share(custodian, &cluster.share(custodian)).unwrap()
 }
 
-/// Refused as a share, with words that say whose it was and why.
+/// Asserts that the share was refused with a message that names its bearer and contains `expected`.
 fn refused(answer: Result<OfferShareResponse, Status>, bearer: &Custodian, why: &str) {
     let status = answer.expect_err("a wrong share was accepted");
     assert_eq!(refusal::<()>(Err(status.clone())), Some((Code::InvalidArgument, "share".into())));
@@ -61,7 +61,7 @@ fn refuses_a_flipped_share() {
         let guest = Guest::arrive(cluster, 1, &ben).await.unwrap();
         let forged = flipped(&own(cluster, &ben)).unwrap();
         refused(guest.offer(&forged).await.unwrap(), &ben, "not the share that was dealt");
-        // The true one is still wanted afterwards.
+        // The valid share is still accepted afterwards.
         let progress = guest.offer(&own(cluster, &ben)).await.unwrap().unwrap();
         assert_eq!(progress.ceremony.unwrap().accepted.len(), 1);
     });
@@ -167,7 +167,7 @@ fn refuses_a_share_that_somebody_between_has_taken() {
         assert!(heard.len() > 2_000, "only {} bytes went by", heard.len());
         assert!(!heard.windows(32).any(|window| secret.expose().ends_with(window)), "the share went by in clear");
         let came = Guest::arrive(cluster, 1, &ben).await.unwrap().offer(&own(cluster, &ben)).await.unwrap().unwrap();
-        assert_eq!(came.ceremony.unwrap().accepted.len(), 1, "ben's own alone");
+        assert_eq!(came.ceremony.unwrap().accepted.len(), 1, "only ben's share counts");
     });
 }
 
@@ -185,7 +185,7 @@ fn refuses_to_begin_a_second_ceremony_however_often_it_is_asked() {
         for n in 0..CEREMONIES {
             let operator = cluster.line(1 + n % 3, &cluster.operator).await.unwrap();
             let begun = operator.seal().begin_unseal(BeginUnsealRequest {}).await.unwrap().into_inner();
-            assert_eq!(begun.ceremony.unwrap().accepted.len(), 1, "it is still the one that ben has come to");
+            assert_eq!(begun.ceremony.unwrap().accepted.len(), 1, "it is still the ceremony that has ben's share");
         }
     });
 }

@@ -1,4 +1,4 @@
-//! Callers that are not what they should be, and callers that take more than their part.
+//! Callers with missing or invalid certificates, and callers that exceed their limits.
 
 use claviger_harness::cluster::{Cluster, SETTLED_WITHIN};
 use claviger_harness::flood::{begun, half_open, streams};
@@ -14,14 +14,14 @@ use tonic::Code;
 
 static STAGE: Stage = Stage::new("strangers");
 
-/// How far a stranger came.
+/// How far a caller's request got.
 #[derive(Debug, PartialEq)]
 enum Came {
-    /// Turned away in the handshake: no request was read.
+    /// Rejected in the TLS handshake: the node read no request.
     Nowhere,
-    /// Heard, and refused.
+    /// The node read the request and refused it.
     Heard(Refusal),
-    /// Served.
+    /// The node served the request.
     In,
 }
 
@@ -154,15 +154,16 @@ fn refuses_too_many_streams() {
     });
 }
 
-/// More requests than a node bears, in connections that it does, all begun with one certificate.
+/// One certificate opens more requests than a node allows, over a number of connections that it does allow.
 #[test]
 fn refuses_requests_that_are_never_sent_more_than_leave_room_for_others() {
     STAGE.unharmed(async |cluster| {
         let (address, mut held) = (cluster.node(1).unwrap().address(), Vec::new());
         let full = |came: &Came| matches!(came, Came::Heard((Code::ResourceExhausted, _)));
         while !full(&came(cluster, Some(&cluster.service)).await) {
-            assert!(held.len() < 50, "the node takes all that is begun");
-            // The node ends those whose message does not come. On a busy machine the first may be gone before the last are there.
+            assert!(held.len() < 50, "the node accepts unfinished requests without a limit");
+            // The node ends requests whose message never arrives. On a busy machine the first may end before the last
+            // have arrived.
             held.push(begun(address, &cluster.callers.cert(), &cluster.service, 1_000).await.unwrap());
             tokio::time::sleep(LOOK_EVERY).await;
         }

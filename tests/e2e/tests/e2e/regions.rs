@@ -1,4 +1,5 @@
-//! Nodes in two regions: their locations, callers that go on to far nodes, and a region that is lost during a switch.
+//! Nodes in two regions: their locations, callers that fail over to remote nodes, and the loss of a region during a
+//! switch.
 
 use claviger_harness::attempts;
 use claviger_harness::cluster::{Cluster, SETTLED_WITHIN, THRESHOLD};
@@ -108,7 +109,7 @@ async fn lose_a_region_during_a_switch(purpose: &str, lost: [u64; 3], left: [u64
     let location = &status.nodes.iter().find(|node| node.node == survivor).unwrap().location;
     assert!(
         shown.unwrap().text().contains(&format!("\nlocation    {location},")),
-        "a mandate says where its node stands"
+        "a mandate names its node's location"
     );
     for who in &cluster.custodians[..THRESHOLD] {
         recovery::sign(&cluster, survivor, who, &cluster.share(who), &digest).unwrap();

@@ -1,4 +1,5 @@
-//! `deploy/rolling-restart.sh` with real nodes: the test is their supervisor and their custodians, and programs go on working.
+//! Runs `deploy/rolling-restart.sh` against real nodes under load. The test acts as their supervisor and their
+//! custodians.
 
 use claviger_harness::attempts;
 use claviger_harness::cluster::Cluster;
@@ -15,7 +16,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// What stands for `systemctl`: the process of a unit is in a file, and a restart is over when the test says so.
+/// A fake `systemctl`. It reads a unit's process id from a file, and a restart ends when the test creates a marker
+/// file.
 const SYSTEMCTL: &str = r#"#!/usr/bin/env bash
 unit=${*: -1}
 case $1 in
@@ -28,10 +30,10 @@ case $1 in
     exit 1 ;;
 esac
 "#;
-/// Longest that a node may take to stop: it drains what is under way.
+/// Longest that a node may take to drain its requests and stop.
 const STOP_WITHIN: Duration = Duration::from_secs(45);
 
-/// The script at work, and the lines that it says.
+/// The running script, and the lines that it prints.
 struct Script {
     child: Child,
     said: mpsc::UnboundedReceiver<String>,
@@ -74,7 +76,7 @@ fn note_pid(cluster: &Cluster, id: u64) {
     std::fs::write(pid_file(&cluster.folder, id), pid.to_string()).unwrap();
 }
 
-/// What a supervisor does.
+/// Restarts a node as its supervisor would, and tells the fake `systemctl`.
 async fn restart(cluster: &mut Cluster, id: u64) {
     cluster.node_mut(id).unwrap().stop(STOP_WITHIN).unwrap();
     cluster.restart(id).await.unwrap();
@@ -82,7 +84,7 @@ async fn restart(cluster: &mut Cluster, id: u64) {
     std::fs::write(cluster.folder.join(format!("node-{id}.restarted")), "").unwrap();
 }
 
-/// That nothing which a program asked for failed, and that it went on to the end.
+/// Asserts that the worker still makes progress, and that none of its calls failed.
 async fn nothing_failed(worker: Worker) {
     worker.more(3).await.unwrap();
     let attempts = attempts::read(&worker.stop().await.unwrap()).unwrap();
@@ -90,7 +92,7 @@ async fn nothing_failed(worker: Worker) {
     assert!(failed.is_empty(), "of {} calls: {failed:?}", attempts.len());
 }
 
-/// A node came and left for ever: the cluster goes on naming it.
+/// Adds a node and removes it again, so that the cluster lists a retired member.
 async fn one_has_left(cluster: &mut Cluster) {
     cluster.join(4).await.unwrap();
     let joined = |nodes: &[NodeStatus]| nodes.iter().any(|node| node.node == 4 && node.seated);

@@ -1,4 +1,4 @@
-//! The runbooks in `deploy/runbooks`: every block of code in them is run as it stands, in the order of its runbook.
+//! Runs every code block of the runbooks in `deploy/runbooks`, unchanged and in order.
 
 mod certificates;
 mod desk;
@@ -62,7 +62,7 @@ fn a_node_whose_disk_is_damaged_says_so_and_is_replaced() {
     });
 }
 
-/// Every file that says which files the database is made of loses its end.
+/// Corrupts every RocksDB `MANIFEST` file under `data`.
 fn damage(data: &Path) {
     let mut folders = vec![data.to_owned()];
     let mut manifests = 0;
@@ -106,7 +106,7 @@ fn a_node_in_a_second_region_stores_and_answers_and_does_not_vote() {
         let sealed = encrypt(&desk.cluster, 1, WITNESS, b"before").await.unwrap();
         desk = desk.with("NEW", 4);
         desk.follow("second-region").await;
-        // The others hear of its location a moment later.
+        // The other nodes learn its location a moment later.
         let is_far = |node: &NodeStatus| node.node == 4 && !node.votes && node.location == "eu-west";
         let found = desk.cluster.settled("in its region", |nodes| nodes.iter().any(is_far)).await.unwrap();
         assert!(found.nodes.iter().any(|node| node.node == 4 && node.state() == SealState::Open));
@@ -250,7 +250,7 @@ fn one_survivor_of_three_goes_on_alone_and_grows_again() {
         let clear = decrypt_as(&desk.cluster, 1, &desk.cluster.service, WITNESS, &sealed).await.unwrap();
         assert_eq!(clear, b"before");
         valid_calls(&desk.cluster).await.unwrap();
-        // The lost ones come back together: they would be a majority of what they know.
+        // The lost nodes come back together. By their own member list they would be a majority.
         lost.iter_mut().for_each(|node| node.start(&desk.cluster.folder).unwrap());
         for node in &mut lost {
             let (_, said) = node.wait_end(SETTLED_WITHIN).unwrap();
@@ -274,16 +274,16 @@ fn the_second_region_goes_on_when_the_first_is_lost() {
         desk.cluster.settled("joined and sealed", joined).await.unwrap();
         desk.cluster.open().await.unwrap();
         let (sealed, since) = (encrypt(&desk.cluster, 1, WITNESS, b"before").await.unwrap(), Instant::now());
-        // All members read the mandate, and the far ones have everything.
+        // Wait until all members can read the mandate, and the remote nodes have caught up.
         while !desk.is_followed().await {
-            assert!(since.elapsed() < SETTLED_WITHIN, "the far nodes do not come to follow");
+            assert!(since.elapsed() < SETTLED_WITHIN, "the remote nodes do not catch up");
             tokio::time::sleep(LOOK_EVERY).await;
         }
         for id in [1, 2, 3] {
             desk.cluster.node_mut(id).unwrap().kill().unwrap();
         }
         let mut lost: Vec<Node> = desk.cluster.nodes.drain(..3).collect();
-        // Of three that have as much, any may go on; else the one with the most.
+        // The node with the longest log survives. If the logs are equally long, any node will do.
         let status = desk.cluster.status().await.unwrap();
         let far = status.nodes.iter().filter(|node| node.reachable);
         let survivor = far.max_by_key(|node| node.last_log_index).unwrap().node;
@@ -365,7 +365,7 @@ fn a_snapshot_is_given_to_a_new_node_that_goes_on_with_it() {
         let newer = ada.offer(desk.cluster.node(9).unwrap().address(), &newer).unwrap();
         assert!(
             newer.code == 1 && newer.stderr.contains("epoch"),
-            "it has the shares of its own time: {}",
+            "only the shares from the time of the snapshot open it: {}",
             newer.stderr
         );
         desk.follow("restarted").await;
@@ -415,6 +415,9 @@ fn every_runbook_is_in_the_list_and_followed_by_a_test() {
         let file = entry.unwrap().file_name().into_string().unwrap();
         let name = file.trim_end_matches(".md");
         assert!(name == "README" || list.contains(&format!("({file})")), "{file} is not in the list");
-        assert!(name == "README" || here.contains(&format!("follow(\"{name}\")")), "{file} is followed by no test");
+        assert!(
+            name == "README" || here.contains(&format!("follow_runbook(\"{name}\")")),
+            "{file} is followed by no test"
+        );
     }
 }

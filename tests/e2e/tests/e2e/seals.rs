@@ -1,5 +1,5 @@
-//! Sealing: one node, then all. A sealed node refuses the data plane and says so to whoever asks for its health; the
-//! others go on; a node that was killed and comes back sealed catches up, and three custodians open it.
+//! Sealing one node, then all. A sealed node refuses data plane calls and reports that in health checks, while the
+//! others keep serving. A killed node comes back sealed and catches up, and three custodians open it.
 
 use claviger_harness::ceremony::{Guest, open_share};
 use claviger_harness::cluster::Cluster;
@@ -28,7 +28,7 @@ async fn refuses(cluster: &Cluster, node: u64, key: &str, sealed: &[u8]) -> bool
     }
 }
 
-/// Whether the node comes to say that of a service to a load balancer who watches it.
+/// Watches the health of `service` as a load balancer would. True if the node reports `wanted` within five seconds.
 async fn comes_to_say(cluster: &Cluster, node: u64, service: &str, wanted: ServingStatus) -> bool {
     let line = cluster.line(node, &cluster.service).await.unwrap();
     let ask = within(HealthCheckRequest { service: service.into() }, Duration::from_secs(5));
@@ -91,7 +91,7 @@ fn sealing_all_names_a_node_that_is_frozen_and_may_still_hold_the_keys() {
         kill(frozen, Signal::STOP).unwrap();
         let sealed = cluster.tool(&cluster.operator).run(&["operator", "seal", "--all"]).unwrap();
         kill(frozen, Signal::CONT).unwrap();
-        assert_eq!(sealed.code, 1, "a script must not go on: {}", sealed.stderr);
+        assert_eq!(sealed.code, 1, "a script must stop here: {}", sealed.stderr);
         let named = "node 3 has not confirmed that it is sealed, and may still hold the keys: stop its process";
         assert!(sealed.text().ends_with(&format!("\n{named}\n")), "{}", sealed.text());
         let all = |nodes: &[NodeStatus]| nodes.iter().all(|n| n.state() == SealState::Sealed);
@@ -150,7 +150,7 @@ fn sealing_all_ends_a_ceremony_that_was_half_way() {
     });
 }
 
-/// What the tool says of a snapshot, as JSON.
+/// Runs `operator snapshot inspect` with JSON output.
 fn inspected(tool: &Tool, file: &Path) -> Ran {
     tool.run(&["operator", "snapshot", "inspect", file.to_str().unwrap(), "--output", "json"]).unwrap()
 }

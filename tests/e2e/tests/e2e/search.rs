@@ -1,4 +1,4 @@
-//! Questions to the audit logs of a real cluster, and the rights that are given and taken one by one.
+//! Searches in the audit logs of a real cluster, and granting and revoking single rights.
 
 use claviger_harness::cluster::Cluster;
 use claviger_harness::pki::uri;
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 const KEY: &str = "tenants/default/keys/invoices";
 
-/// What a search prints as JSON, line by line, and what it says beside; `code` is its exit status.
+/// Runs `audit search`, and asserts the exit status `code`. Returns the JSON records and the standard error.
 fn search(tool: &Tool, words: &[&str], code: i32) -> (Vec<Value>, String) {
     let ran = tool.run(&[&["--output", "json", "audit", "search"], words].concat()).unwrap();
     assert_eq!(ran.code, code, "{}", ran.stderr);
@@ -54,7 +54,7 @@ fn a_search_asks_all_nodes_and_names_the_one_that_is_away() {
         let refused = auditor.run(&["--output", "csv", "role", "list"]).unwrap();
         assert!(refused.code == 1 && refused.stderr.contains("audit search"), "{}", refused.stderr);
 
-        // Its address stays in the list.
+        // The removed node's address stays in the auditor's address list.
         cluster.tool(&cluster.administrator).must(&["operator", "remove", "2"]).unwrap();
         let (records, said) = search(&auditor, &uses, 0);
         assert!(nodes(&records) == BTreeSet::from([1, 3]) && said.contains("node 2 left the cluster"), "{said}");

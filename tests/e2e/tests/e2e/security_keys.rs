@@ -1,4 +1,4 @@
-//! Security keys with real nodes, the real `ssh-keygen`, and a made-up FIDO2 key.
+//! Security keys with real nodes, the real `ssh-keygen`, and a simulated FIDO2 key.
 
 use claviger_client::{Error, Unconfirmed};
 use claviger_harness::approval::{approve, number_of};
@@ -48,7 +48,7 @@ async fn strict(purpose: &str) -> (Cluster, Authenticator, Tool) {
     (cluster, device, root)
 }
 
-/// Has the custodians approve a call that waits, and gives its command again.
+/// Runs a command that waits for approval, has the custodians approve it, and runs it again.
 fn with_custodians(cluster: &Cluster, tool: &Tool, line: &str) -> Ran {
     let number = number_of(&run(tool, line)).unwrap();
     for custodian in &cluster.custodians[..THRESHOLD] {
@@ -153,7 +153,7 @@ async fn a_signature_counts_for_one_request_and_custodians_replace_a_lost_key() 
     client.disable_key(name).await.unwrap();
     assert_eq!(reason(client.enable_key(name).await), "bad_confirmation");
 
-    // The first node to be asked knows of no cluster, as after the loss of its disk.
+    // The first node that the tool tries belongs to no cluster, as after the loss of its disk.
     let empty = cluster.newcomer(9).unwrap().address();
     cluster.restart(9).await.unwrap();
     let addresses = format!("{empty};{}", cluster.node(1).unwrap().address());

@@ -1,5 +1,5 @@
-//! A node that was away for so long that the log it needs is gone, in real processes, while others go on writing: it catches up
-//! by a snapshot, also when either end of the transfer is killed in the middle, and nothing that was acknowledged is missing.
+//! A node falls so far behind that the log entries it needs are gone, while clients keep writing. It catches up by a
+//! snapshot, even if either end of the transfer is killed, and no acknowledged write is lost.
 
 use claviger_harness::attempts;
 use claviger_harness::cluster::Cluster;
@@ -11,15 +11,16 @@ use std::time::{Duration, Instant};
 
 /// How long a node may take to catch up, under load, on a busy machine.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(120);
-/// Small enough that a few thousand keys are a log that is let go of, and many chunks.
+/// Raft settings under which a few thousand keys cause log compaction and a snapshot of many chunks.
 const SMALL: &str = "[raft]\nsnapshot_entries = 50\nkeep_entries = 20\nsnapshot_chunk_bytes = 4096\n";
-/// Entries after which the log that a node needs is surely gone: more than are kept for it and taken away at once.
+/// After this many further entries, those that a node needs are surely gone: it exceeds the entries kept for the node
+/// plus those removed at once.
 const GONE_BEHIND: u64 = 260;
 const WRITERS: usize = 4;
-/// How a node says that a transfer begins, or goes on; and that it has come to its end.
+/// Log messages of the receiver: a transfer starts or resumes; a transfer is complete.
 const TAKEN_IN: &str = "receiving a snapshot";
 const WHOLE: &str = "installed a snapshot";
-/// Lives of a receiver, at most, and how long the first is from the beginning of a transfer.
+/// The receiver is started at most this often. Its first run lasts this long after the transfer starts.
 const LIVES_MAX: usize = 30;
 const FIRST_LIFE: Duration = Duration::from_millis(20);
 
@@ -64,7 +65,7 @@ impl Scene {
         away
     }
 
-    /// Waits until what a node would need that is off now is gone from the log.
+    /// Waits until the log no longer has the entries that a node would need if it were down now.
     async fn falls_behind(&self) {
         let (leader, _) = self.cluster.leader(None).await.unwrap();
         let end = self.last_index(leader).await + self.kept + GONE_BEHIND;
@@ -85,8 +86,9 @@ impl Scene {
         status.nodes.iter().find(|n| n.node == node).map_or(0, |n| n.applied_index)
     }
 
-    /// Waits until a transfer to a node begins, or goes on, for the first time since it had said so `begun` times. False if the
-    /// node follows by the log instead: it was killed after the last transfer had come to its end, and before it could say so.
+    /// Waits until a node logs the start or resumption of a transfer more than `starts_before` times. False if the node
+    /// catches up from the log instead: it was killed after the last transfer was complete, but before it could log
+    /// that.
     async fn takes_in(&self, node: u64, begun: usize) -> bool {
         let started = Instant::now();
         let (leader, _) = self.cluster.leader(None).await.unwrap();
@@ -106,14 +108,14 @@ impl Scene {
         self.cluster.node(node).unwrap().log().unwrap().matches(what).count()
     }
 
-    /// Chunks that a transfer had behind it when it went on after a cut: the most of all.
+    /// The highest number of chunks with which an interrupted transfer resumed.
     fn resumed(&self, node: u64) -> u64 {
         let log = self.cluster.node(node).unwrap().log().unwrap();
         let behind = log.lines().filter(|line| line.contains(TAKEN_IN)).filter_map(|line| line.split("chunks=").nth(1));
         behind.map(|rest| rest.split_whitespace().next().unwrap().parse().unwrap()).max().unwrap_or(0)
     }
 
-    /// Waits until a node has applied what the leader had when this was called. How long that took.
+    /// Waits until a node has applied everything that the leader has now. Returns how long that took.
     async fn catches_up(&self, node: u64) -> Duration {
         let started = Instant::now();
         let (leader, _) = self.cluster.leader(None).await.unwrap();
@@ -125,8 +127,8 @@ impl Scene {
         started.elapsed()
     }
 
-    /// Ends the load, for a log as short as this one leaves a busy follower behind again and again; opens who is sealed. Every
-    /// key whose creation was acknowledged is there, as that node reads it.
+    /// Stops the writers, because with so short a log a busy follower keeps falling behind. Then opens the sealed
+    /// nodes, and asserts that `node` has every key whose creation was acknowledged.
     async fn nothing_is_lost(self, node: u64) {
         let mut created = Vec::new();
         for writer in self.writers {
@@ -165,14 +167,14 @@ fn a_transfer_survives_the_death_of_either_end() {
 }
 
 async fn deaths() {
-    // Enough for a transfer to be still worth going on with when its receiver is back.
+    // Keep enough entries that the transfer is still worth resuming when its receiver is back.
     let mut scene = Scene::begin("snapshot-deaths", 1_000).await;
     let away = scene.send_away().await;
-    // Longer and shorter lives, until one has taken in a part and the next goes on behind it.
+    // Vary the receiver's uptime until one run receives part of the snapshot and the next run resumes there.
     let (mut lives, mut life) = (0, FIRST_LIFE);
     loop {
         lives += 1;
-        assert!(lives <= LIVES_MAX, "no transfer went on where it was cut");
+        assert!(lives <= LIVES_MAX, "no interrupted transfer resumed");
         let (begun, whole) = (scene.said(away, TAKEN_IN), scene.said(away, WHOLE));
         let node = scene.cluster.nodes.iter_mut().find(|node| node.id() == away).unwrap();
         node.start(&scene.cluster.folder).unwrap();
@@ -190,7 +192,7 @@ async fn deaths() {
             scene.falls_behind().await;
         }
     }
-    eprintln!("a transfer went on behind {} chunks", scene.resumed(away));
+    eprintln!("a transfer resumed after {} chunks", scene.resumed(away));
     let (leader, _) = scene.cluster.leader(None).await.unwrap();
     scene.cluster.node_mut(leader).unwrap().kill().unwrap();
     scene.cluster.restart(leader).await.unwrap();
@@ -224,8 +226,8 @@ async fn unproven() {
     let line = scene.cluster.line(away, &scene.cluster.operator).await.unwrap();
     let said = line.seal().get_seal_status(GetSealStatusRequest {}).await.unwrap().into_inner();
     assert_eq!((said.state(), said.waits_for.as_str()), (SealState::Sealed, "checkpoint"));
-    // That shares do not open it before, whoever brings them, `node/ledger/src/tests/snapshots.rs` looks at: here nobody is there
-    // who could take one.
+    // `node/ledger/src/tests/snapshots.rs` checks that shares cannot open the node before that. Here no running node
+    // could accept a share.
     for id in others {
         scene.cluster.restart(id).await.unwrap();
     }

@@ -10,7 +10,7 @@ use std::process::Command;
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 
-/// Runs all commands of a page in one shell that stops at the first failure; what it ran.
+/// Runs all commands of a page in one shell that stops at the first failure. Returns the shell's trace.
 fn followed(page: &Path) -> String {
     let programs = binary("claviger").unwrap();
     let path = format!("{}:{}", programs.parent().unwrap().display(), std::env::var("PATH").unwrap());
@@ -41,7 +41,7 @@ fn the_tour_of_keys_works_as_written() {
     }
 }
 
-/// What stands before the page's own commands: a node with a key, and ciphertexts of another system, one of which it does not open.
+/// Setup before the page's own commands: a node with a key, and ciphertexts of another system, of which one is broken.
 /// A reader's shell has no `pipefail`, so the page must set it.
 const BEFORE: &str = r#"
 ```sh
@@ -76,7 +76,7 @@ fn the_ciphertexts_of_another_system_move_as_written() {
     assert!(said.contains("not moved: old/3"), "{said}");
 }
 
-/// What stands before the commands of the page about the audit log.
+/// Setup before the commands of the page about the audit log.
 const NODE: &str = r#"
 ```sh
 clavigerd dev --data dev --listen ADDRESS > dev.log 2>&1 &
@@ -97,7 +97,7 @@ fn every_question_to_the_audit_log_is_answered_as_written() {
     fs::write(&page, [&before, &asked.join("\n"), "\n[ -s refused.csv ]\nkill $node; wait $node\n```\n"].concat())
         .unwrap();
     let said = followed(&page);
-    // A shell does not show where an output goes.
+    // The shell's trace omits redirections.
     let ran = |line: &&str| said.contains(line.split(" > ").next().unwrap_or_default());
     assert!(asked.iter().all(ran), "{said}");
 }

@@ -37,7 +37,7 @@ async fn each_finding_is_shown_once_and_a_node_that_was_away_is_read_later() {
     };
     assert!(run(0, 0).stderr.contains("still learning"));
     assert_eq!(run(0, 0).stderr, "");
-    // No test can wait for a week: the state forgets that the key and the rights are new, and that the log is.
+    // A test cannot wait for a week, so edit the state to make the key, the rights and the log look old.
     let mut counted: Value = serde_json::from_slice(&std::fs::read(&state).unwrap()).unwrap();
     counted["history"]["usage"] = json!({ "began": 0, "callers": {}, "keys_created": {} });
     std::fs::write(&state, counted.to_string()).unwrap();

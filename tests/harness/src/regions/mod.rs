@@ -1,5 +1,6 @@
-//! Two regions on one machine, for one cluster of real processes. The nodes of each region listen for other nodes on a loopback
-//! address of its own. A shim takes their connections to the other region to a relay, which delays every byte.
+//! Simulates two regions on one machine, for one cluster of real processes. Each region's nodes listen for peers on
+//! their own loopback address. A shim redirects connections to the other region through a relay, which delays every
+//! byte.
 
 mod relay;
 
@@ -17,7 +18,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 const DETOUR: &str = include_str!("detour.c");
-/// Where `detour.c` has nodes look for those of the other region.
+/// The address to which `detour.c` redirects connections to the other region.
 const RELAYS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 /// Writes before and after the votes move, so that the pause between them is seen.
 const WRITES: u64 = 20;
@@ -25,9 +26,9 @@ const WRITES: u64 = 20;
 /// Where a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Region {
-    /// Where the cluster is founded.
+    /// The region in which the cluster is initialized.
     First,
-    /// Where its far nodes are.
+    /// The region of the remote nodes.
     Second,
 }
 
@@ -49,16 +50,16 @@ impl Region {
 
 /// Both regions, and the relays between them.
 pub struct Regions {
-    /// How far they are from each other: at first no more than two processes are.
+    /// The simulated latency between the regions. It starts at zero.
     pub distance: Arc<Distance>,
-    /// What every node is started with.
+    /// Environment variables for every node.
     environment: Vec<(String, String)>,
     relays: Vec<Relay>,
 }
 
 impl Regions {
-    /// A cluster of three open nodes in the first region, with roles. All nodes, also those that join later, are started with these
-    /// variables.
+    /// Starts an open cluster of three nodes in the first region, and grants the roles. All nodes get `environment`,
+    /// including those that join later.
     pub async fn start(purpose: &str, mut environment: Vec<(String, String)>) -> Result<(Cluster, Regions)> {
         let mut cluster = Cluster::prepare(3, purpose)?;
         environment.push(("LD_PRELOAD".into(), compile(&cluster.folder, "detour", DETOUR)?));
@@ -88,7 +89,7 @@ impl Regions {
         };
         cluster.settled("joined", joined).await?;
         for id in nodes {
-            // A ticket is for the first start alone.
+            // A ticket is only for the first start.
             cluster.node_mut(*id)?.ticket = None;
         }
         let relayed = self.distance.carried_bytes() > 0;
@@ -102,7 +103,7 @@ impl Regions {
         node.settings.listen.peers.set_ip(region.address());
         let listens = node.settings.listen.peers;
         let own = node.settings.members.iter_mut().find(|(member, _)| *member == id);
-        own.about("a node that is no member of its own configuration")?.1 = listens;
+        own.about("the node's configuration does not list the node itself")?.1 = listens;
         node.environment.extend(self.environment.iter().cloned());
         node.environment.push(("CLAVIGER_SHIM_REGION".into(), region.address().to_string()));
         node.environment.push(("CLAVIGERD_NODE_LOCATION".into(), region.location().into()));
@@ -113,8 +114,8 @@ impl Regions {
     }
 }
 
-/// Moves the votes of the nodes `go` to the nodes `come` while a client writes. Answers for how long no write was acknowledged,
-/// in milliseconds.
+/// Moves the votes from the nodes `demoted` to the nodes `promoted` while a client writes. Returns the longest gap
+/// between acknowledged writes, in milliseconds.
 pub async fn switch(cluster: &Cluster, writer: &Worker, come: &str, go: &str) -> Result<f64> {
     writer.more(WRITES).await?;
     let since = now_us();

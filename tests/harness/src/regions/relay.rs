@@ -1,4 +1,4 @@
-//! A relay between two regions: it passes every byte on, after as long as a message needs from one region to the other.
+//! A relay between two regions. It forwards every byte after the one-way delay.
 
 use crate::error::{About, Result};
 use std::net::SocketAddrV4;
@@ -14,10 +14,10 @@ use tokio::time::{Instant, sleep_until};
 
 /// Bytes read at once.
 const PIECE_BYTES: usize = 64 << 10;
-/// Pieces under way in one direction of a connection; with more, its sender has to wait.
+/// Pieces in flight in one direction of a connection. Beyond that, the sender has to wait.
 const PIECES_MAX: usize = 1_024;
 
-/// The distance between the regions, and what went from one to the other.
+/// The latency between the regions, and a count of the bytes relayed.
 #[derive(Default)]
 pub struct Distance {
     round_trip_ms: AtomicU64,
@@ -25,7 +25,7 @@ pub struct Distance {
 }
 
 impl Distance {
-    /// Sets what a round trip takes, in milliseconds. Connections that stand go on.
+    /// Sets the round-trip time, in milliseconds. Existing connections stay open.
     pub fn set_round_trip_ms(&self, ms: u64) {
         self.round_trip_ms.store(ms, Ordering::Relaxed);
     }
@@ -40,13 +40,13 @@ impl Distance {
     }
 }
 
-/// The way to one node from the other region. It accepts no more connections once it is dropped.
+/// Relays connections from the other region to one node. It stops accepting connections when it is dropped.
 pub struct Relay {
     task: JoinHandle<()>,
 }
 
 impl Relay {
-    /// Listens there for the node.
+    /// Listens on `listen`, and relays to `node`.
     pub async fn start(listen: SocketAddrV4, node: SocketAddrV4, distance: Arc<Distance>) -> Result<Relay> {
         let listener = TcpListener::bind(listen).await.about(listen)?;
         let task = tokio::spawn(async move {
@@ -64,7 +64,7 @@ impl Drop for Relay {
     }
 }
 
-/// Both directions of one connection. Where the node does not listen, the caller's connection ends at once.
+/// Relays both directions of one connection. If the node is not listening, closes the caller's connection at once.
 async fn pass(caller: TcpStream, node: SocketAddrV4, distance: Arc<Distance>) {
     let Ok(node) = TcpStream::connect(node).await else { return };
     if caller.set_nodelay(true).and(node.set_nodelay(true)).is_err() {
@@ -88,7 +88,7 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, distance: &Dista
     };
     let arrivals = async move {
         while let Some((due, piece)) = arriving.recv().await {
-            // A timer takes up to a millisecond more, also where its time has come already.
+            // A timer adds up to a millisecond even if its deadline has passed.
             if due > Instant::now() {
                 sleep_until(due).await;
             }

@@ -1,4 +1,4 @@
-//! `make demo`: tells the story, ends with status 0 only when every step held. `KEEP=1` leaves the cluster running.
+//! `make demo`: runs the demo, and exits with status 0 only if every check passed. `KEEP=1` leaves the cluster running.
 
 use claviger_demo::demo;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! `make drill-custody` and `make drill-region`: ends with status 0 only when every step held.
+//! `make drill-custody` and `make drill-region`: exits with status 0 only if every check passed.
 
 use clap::{Parser, ValueEnum};
 use claviger_demo::drill;

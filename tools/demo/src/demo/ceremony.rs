@@ -1,4 +1,4 @@
-//! Founding, and the opening with shares of which one is forged and one comes twice.
+//! Initializes the cluster, and opens it with shares, of which one is forged and one is offered twice.
 
 use super::Scene;
 use claviger_harness::ceremony::{Guest, flipped, open_share};
@@ -8,27 +8,29 @@ use claviger_harness::wire::{Refusal, refusal};
 use claviger_proto::v1::{OfferShareResponse, SealState};
 use tonic::{Code, Status};
 
-/// Founds the cluster. Every node is sealed afterwards.
+/// Initializes the cluster. Every node is sealed afterwards.
 pub async fn init(scene: &mut Scene) -> Result<()> {
-    scene.tale.step("The cluster is founded");
+    scene.tale.step("The cluster is initialized");
     scene.cluster.init()?;
     let shares = std::fs::read_dir(scene.cluster.folder.join("shares"))?.count();
     scene.tale.same(&shares, &CUSTODIANS.len(), "five share files, each encrypted to its custodian")?;
-    let status = scene.cluster.settled("founded", |nodes| nodes.iter().all(|n| n.state() == SealState::Sealed)).await?;
+    let status =
+        scene.cluster.settled("initialized", |nodes| nodes.iter().all(|n| n.state() == SealState::Sealed)).await?;
     let lineage = hex::encode(&status.lineage[..8]);
     scene.tale.check(status.lineage.len() == 32, format_args!("lineage {lineage}..; all three nodes are sealed"))
 }
 
-/// Opens it: a forged share and a duplicate are refused by name, three true ones open all nodes.
+/// Opens the cluster. A forged share and a duplicate are refused with their bearers' names; three valid shares open all
+/// nodes.
 pub async fn open(scene: &mut Scene) -> Result<()> {
-    scene.tale.step("Custodians open it");
+    scene.tale.step("Custodians open the cluster");
     let (ben, cleo) = (&scene.cluster.custodians[1], &scene.cluster.custodians[2]);
     offered(scene, 0)?;
 
     let forged = Guest::arrive(&scene.cluster, 1, ben).await?;
     let share = flipped(&open_share(ben, &scene.cluster.share(ben))?)?;
     let said = forged.offer(&share).await?;
-    named(scene, said, &ben.uri(), "a forged share (one bit flipped) is refused, and its bearer named")?;
+    named(scene, said, &ben.uri(), "a forged share (one bit flipped) is refused, and the error names its custodian")?;
 
     let again = Guest::arrive(&scene.cluster, 1, &scene.cluster.custodians[0]).await?;
     let share = open_share(&scene.cluster.custodians[0], &scene.cluster.share(&scene.cluster.custodians[0]))?;
@@ -36,12 +38,12 @@ pub async fn open(scene: &mut Scene) -> Result<()> {
 
     offered(scene, 1)?;
     sealed_still(&scene.cluster, scene).await?;
-    scene.tale.tell(format_args!("{} brings the third share", cleo.name));
+    scene.tale.tell(format_args!("{} offers the third share", cleo.name));
     offered(scene, 2)?;
     all_open(scene).await
 }
 
-/// One custodian offers their true share to node 1 with the command line.
+/// One custodian offers their valid share to node 1 with the command line.
 fn offered(scene: &Scene, number: usize) -> Result<()> {
     let custodian = &scene.cluster.custodians[number];
     let ran = custodian.offer(scene.cluster.node(1)?.address(), &scene.cluster.share(custodian))?;
@@ -59,7 +61,7 @@ fn named(scene: &Scene, said: Result<OfferShareResponse, Status>, who: &str, wha
 async fn sealed_still(cluster: &Cluster, scene: &Scene) -> Result<()> {
     let status = cluster.status().await?;
     let open = status.nodes.iter().filter(|n| n.state() == SealState::Open).count();
-    scene.tale.same(&open, &0, format_args!("with {} true shares every node is still sealed", THRESHOLD - 1))
+    scene.tale.same(&open, &0, format_args!("with {} valid shares every node is still sealed", THRESHOLD - 1))
 }
 
 async fn all_open(scene: &Scene) -> Result<()> {

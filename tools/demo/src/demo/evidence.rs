@@ -1,4 +1,4 @@
-//! The auditor's report. Each of its lines is compared with what the story did.
+//! The auditor's report. Each of its lines is compared with what the demo did.
 
 use super::Scene;
 use super::keys::INVOICES;
@@ -8,7 +8,7 @@ use claviger_harness::load::all_keys;
 use claviger_harness::pki::{path, uri};
 use serde_json::Value;
 
-/// Saves a snapshot, makes the report as the auditor, and checks it.
+/// Saves a snapshot, generates the report as the auditor, and checks it.
 pub async fn report(scene: &mut Scene) -> Result<()> {
     scene.tale.step("An auditor asks for evidence");
     let cluster = &scene.cluster;
@@ -23,7 +23,7 @@ pub async fn report(scene: &mut Scene) -> Result<()> {
     scene.tale.same(
         &(ours.len(), others.len()),
         &(expected.len(), 7),
-        "claviger report; each line is as this story has left it:",
+        "claviger report; each line matches what the demo did:",
     )?;
     for (line, (id, status, columns, rows)) in ours.iter().zip(expected) {
         let cells = |row: &Value| {
@@ -41,7 +41,10 @@ pub async fn report(scene: &mut Scene) -> Result<()> {
     }
     scene.tale.check(true, "the auditor can run the command of each line")?;
     let both = format!("{report}{}", std::fs::read_to_string(&page)?).to_lowercase();
-    scene.tale.check(!both.contains("complian"), format_args!("it passes no verdict; the page is {}", page.display()))
+    scene.tale.check(
+        !both.contains("complian"),
+        format_args!("the report makes no claim of compliance; the page is {}", page.display()),
+    )
 }
 
 fn sorted(mut rows: Vec<String>) -> Vec<String> {
@@ -49,7 +52,7 @@ fn sorted(mut rows: Vec<String>) -> Vec<String> {
     rows
 }
 
-/// For each line: its id and status, some columns of its details, and what they must hold.
+/// For each line of the report: its id and status, some columns of its details, and their expected values.
 fn expected(keys: usize) -> Vec<(&'static str, &'static str, &'static str, Vec<String>)> {
     let (root, billing) = (uri("operator", "root"), uri("service", "billing"));
     let (olga, auditor, custodian) = (uri("operator", "olga"), uri("operator", "audit"), |name| uri("custodian", name));

@@ -1,4 +1,4 @@
-//! The leader is killed while clients work; the node comes back, follows while sealed, and is opened.
+//! Kills the leader while clients work. The node restarts, catches up while sealed, and is opened.
 
 use super::report::{Gaps, Killed, Leader};
 use super::{Scene, Tale};
@@ -53,11 +53,11 @@ fn gaps(tale: &Tale, journals: (std::path::PathBuf, std::path::PathBuf), from_us
     let gap = |path: &std::path::Path| gap_ms(&attempts::read(path)?, from_us).about("no success after the kill");
     let (encrypt_ms, create_ms) = (gap(&journals.0)?, gap(&journals.1)?);
     tale.tell(format_args!("longest wait between two encryptions: {encrypt_ms:.0} ms"));
-    tale.tell(format_args!("longest wait between two keys created: {create_ms:.0} ms"));
+    tale.tell(format_args!("longest wait between two key creations: {create_ms:.0} ms"));
     Ok(Gaps { encrypt_ms, create_ms, encrypt_journal: journals.0, create_journal: journals.1 })
 }
 
-/// Every key whose creation was acknowledged is in the list of a node that survived.
+/// Checks that a surviving node lists every key whose creation was acknowledged.
 async fn nothing_lost(scene: &mut Scene) -> Result<()> {
     let journal = attempts::read(&scene.report.gaps.create_journal)?;
     let acknowledged: BTreeSet<String> =
@@ -65,7 +65,7 @@ async fn nothing_lost(scene: &mut Scene) -> Result<()> {
     let present = all_keys(&scene.cluster).await?;
     let lost = acknowledged.difference(&present).count();
     scene.report.acknowledged_keys = acknowledged.len();
-    scene.tale.same(&lost, &0, format_args!("all {} keys that were acknowledged are there", acknowledged.len()))
+    scene.tale.same(&lost, &0, format_args!("all {} acknowledged keys are present", acknowledged.len()))
 }
 
 /// Starts the killed node again; it catches up while sealed, and three custodians open it.

@@ -1,4 +1,4 @@
-//! A key's life: made, used for a real file, rotated, disabled.
+//! The lifecycle of a key: created, used on a real file, rotated, disabled.
 
 use super::Scene;
 use claviger_harness::error::{About, Result};
@@ -8,12 +8,12 @@ use claviger_proto::v1::EncryptRequest;
 use std::path::{Path, PathBuf};
 use tonic::Code;
 
-/// The key of the story.
+/// The demo's key.
 pub const INVOICES: &str = "tenants/default/keys/invoices";
-/// The file of the story: this project's licence.
+/// The file that the demo encrypts: this project's licence.
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../LICENSE");
 
-/// Makes the key, and gives everybody their roles.
+/// Grants the roles, and creates the key.
 pub async fn create(scene: &mut Scene) -> Result<()> {
     scene.tale.step("A key is created");
     scene.cluster.give_roles().await?;
@@ -41,7 +41,7 @@ pub fn encrypt_a_file(scene: &mut Scene) -> Result<()> {
     Ok(())
 }
 
-/// Rotates the key; what the old version encrypted still opens.
+/// Rotates the key. Ciphertexts of the old version still decrypt.
 pub fn rotate(scene: &mut Scene) -> Result<()> {
     scene.tale.step("The key is rotated");
     let tool = scene.cluster.tool(&scene.cluster.administrator);
@@ -50,17 +50,17 @@ pub fn rotate(scene: &mut Scene) -> Result<()> {
     scene.tale.same(&version, &Some(2), "version 2 encrypts from now on")?;
     let plain = std::fs::read(FILE).about(FILE)?;
     let old = decrypt(scene, 3, &scene.cluster.folder.join("license.v1"))?;
-    scene.tale.check(old == plain, "what version 1 encrypted still opens")?;
+    scene.tale.check(old == plain, "the ciphertext of version 1 still decrypts")?;
     let sealed = encrypt(scene, 2, "license.v2")?;
     let new = decrypt(scene, 1, &sealed)?;
-    scene.tale.check(new == plain, "what version 2 encrypts opens too")
+    scene.tale.check(new == plain, "a ciphertext of version 2 decrypts too")
 }
 
 /// Disables the key through one node; every node refuses it at once.
 pub async fn disable(scene: &mut Scene) -> Result<()> {
     scene.tale.step("The key is disabled");
     let through = scene.report.killed.node;
-    // Connections first: what is shown is how fast the nodes know, not how fast a handshake is.
+    // Connect first, so that the check shows how fast the nodes learn of the change, not how long a handshake takes.
     let mut lines = Vec::new();
     for node in &scene.cluster.nodes {
         lines.push((node.id(), scene.cluster.line(node.id(), &scene.cluster.service).await?));

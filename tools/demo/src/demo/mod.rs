@@ -1,7 +1,7 @@
-//! The story that `make demo` tells: a cluster from its founding to a killed leader and back, each claim checked.
+//! `make demo`: takes a cluster from initialization through a killed leader and back, and checks each claim.
 //!
-//! Everything is done as a person or a program would do it, with `claviger` and the client library; only the forged
-//! share needs hands of its own, because the tool does not offer one.
+//! It does everything as a user or an application would, with `claviger` and the client library. Only the forged share
+//! needs code of its own, because the command line does not send one.
 
 mod ceremony;
 mod ending;
@@ -15,20 +15,20 @@ use claviger_harness::error::Result;
 use claviger_harness::tale::{Tale, say};
 use report::Report;
 
-/// What the steps of the story share.
+/// State shared by the steps of the demo.
 pub struct Scene {
-    /// The cluster that it is about.
+    /// The cluster of the demo.
     pub cluster: Cluster,
-    /// Who tells it.
+    /// Prints the steps and checks.
     pub tale: Tale,
-    /// What programs will read.
+    /// The contents of `demo.json`.
     pub report: Report,
 }
 
-/// Tells the whole story. A failure says at which step.
+/// Runs the whole demo. A failure names its step.
 pub async fn run(keep: bool) -> Result<()> {
     let mut tale = Tale::default();
-    say("Claviger: three nodes on this machine keep keys together.");
+    say("Claviger: a replicated key store, on three nodes on this machine.");
     let cluster = nodes(&mut tale).await.inspect_err(|trouble| tale.failed(trouble))?;
     let mut scene = Scene { cluster, tale, report: Report::default() };
     let told = story(&mut scene, keep).await;
@@ -42,7 +42,7 @@ pub async fn run(keep: bool) -> Result<()> {
 fn leave_for_a_look(scene: &Scene, keep: bool) -> Result<()> {
     if keep {
         scene.cluster.folder.keep()?;
-        say(format_args!("KEEP=1: everything is left as it is in {}", scene.cluster.folder.path().display()));
+        say(format_args!("KEEP=1: the cluster is left for inspection in {}", scene.cluster.folder.path().display()));
     }
     Ok(())
 }
@@ -67,10 +67,10 @@ async fn nodes(tale: &mut Tale) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(3, "demo")?;
     let people = CUSTODIANS.join(", ");
     tale.tell(
-        "two certificate authorities, one for callers and one between nodes; every node has a certificate of each",
+        "two certificate authorities, one for callers and one between nodes; every node has a certificate from each",
     );
     tale.tell(format_args!(
-        "five custodians made their own keys: {people}; any {THRESHOLD} of them can open the cluster"
+        "five custodians generated their own keys: {people}; any {THRESHOLD} of them can open the cluster"
     ));
     cluster.start_nodes().await?;
     for node in &cluster.nodes {

@@ -1,11 +1,11 @@
-//! `demo.json`: what happened, for programs. A test does not trust it: it looks for itself.
+//! `demo.json`: the demo's results, for programs. The end-to-end test verifies them independently.
 
 use claviger_harness::cluster::Cluster;
 use claviger_harness::error::{About, Result};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// The file.
+/// The contents of `demo.json`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     /// Where the cluster's files are, or were.
@@ -22,7 +22,7 @@ pub struct Report {
     pub gaps: Gaps,
     /// Keys whose creation was acknowledged while the leader was killed, all of them found afterwards.
     pub acknowledged_keys: usize,
-    /// How long the story took, in seconds.
+    /// How long the demo took, in seconds.
     pub seconds: f64,
 }
 
@@ -57,7 +57,7 @@ pub struct Leader {
     pub term: u64,
 }
 
-/// Both gaps, in milliseconds, and the journals that they follow from.
+/// The longest gaps of both clients, in milliseconds, and the journals that they were computed from.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Gaps {
     /// Between two encryptions.
@@ -71,7 +71,7 @@ pub struct Gaps {
 }
 
 impl Report {
-    /// Takes down the nodes that run.
+    /// Records the cluster's folder and its running nodes.
     pub fn note_nodes(&mut self, cluster: &Cluster) {
         self.folder = cluster.folder.path().to_owned();
         let running = cluster.nodes.iter().filter_map(|n| Some((n, n.pid()?)));
@@ -88,13 +88,13 @@ impl Report {
         Ok(path)
     }
 
-    /// Reads it.
+    /// Reads `demo.json`.
     pub fn read() -> Result<Report> {
         Ok(serde_json::from_slice(&std::fs::read(path()).about(path().display())?)?)
     }
 }
 
-/// Where the file is.
+/// The path of `demo.json`.
 pub fn path() -> PathBuf {
     let default = || {
         Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is two folders deep").join("target")

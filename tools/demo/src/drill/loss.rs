@@ -1,11 +1,12 @@
-//! The worst day: two of three nodes are lost for good. And what stands of all that custodians have done.
+//! Recovers from the permanent loss of two of three nodes, and then of all. Finally verifies the transcripts of the
+//! custodians' actions.
 
 use super::Drill;
 use claviger_harness::error::{About, Result};
 use claviger_harness::pki::path;
 use claviger_harness::recovery;
 
-/// One node is let go on alone, by as many custodians as open the cluster.
+/// A threshold of custodians authorizes the surviving node to continue alone.
 pub async fn go_on_alone(drill: &mut Drill) -> Result<()> {
     drill.tale.step("Two of three nodes are lost for good");
     for id in [2, 3] {
@@ -13,11 +14,11 @@ pub async fn go_on_alone(drill: &mut Drill) -> Result<()> {
     }
     drill.cluster.nodes.truncate(1);
     drill.recover(1, &[]).await?;
-    drill.tale.tell("it has begun generation 2");
+    drill.tale.tell("node 1 has started generation 2");
     drill.every_node_decrypts().await
 }
 
-/// That one is lost, too. Nothing is left but a snapshot, which a new node goes on with.
+/// The last node is lost too. A new node recovers the cluster from a snapshot.
 pub async fn begin_from_a_file(drill: &mut Drill) -> Result<()> {
     drill.tale.step("Nothing is left but a snapshot");
     let file = drill.cluster.folder.join("drill.snapshot");
@@ -25,12 +26,12 @@ pub async fn begin_from_a_file(drill: &mut Drill) -> Result<()> {
     tool.must(&["operator", "snapshot", "save", "--out", path(&file)])?;
     recovery::lose_all(&mut drill.cluster, 9).await?;
     recovery::restore(&drill.cluster, 9, &file)?;
-    drill.tale.tell("the file was saved before the last node was lost; node 9 is new, and is given it");
+    drill.tale.tell("the snapshot was saved before the last node was lost; it is restored on the new node 9");
     drill.recover(9, &[]).await?;
     drill.every_node_decrypts().await
 }
 
-/// Who has done what, verified without the cluster.
+/// Verifies the record of the custodians' actions, with all nodes stopped.
 pub fn read_the_transcripts(drill: &mut Drill) -> Result<()> {
     drill.tale.step("The transcripts are verified");
     let tool = drill.cluster.tool(&drill.cluster.administrator);
@@ -53,5 +54,5 @@ pub fn read_the_transcripts(drill: &mut Drill) -> Result<()> {
     ];
     drill
         .tale
-        .check(deeds.iter().all(|deed| said.contains(deed)), "everything that custodians did is in it, and proven")
+        .check(deeds.iter().all(|deed| said.contains(deed)), "the transcripts prove every action of the custodians")
 }

@@ -1,5 +1,5 @@
-//! The drills, with real nodes and the command line that people have. `make drill-custody` goes through everything that
-//! custodians do in the life of a cluster, and `make drill-region` through the loss of a region.
+//! The drills, with real nodes and the public command line. `make drill-custody` covers everything that custodians do
+//! in the life of a cluster, and `make drill-region` the loss of a region.
 
 mod hsm;
 mod loss;
@@ -20,27 +20,28 @@ use claviger_harness::tale::{Tale, say};
 use claviger_proto::v1::{NodeStatus, SealState};
 use std::path::PathBuf;
 
-/// Answers that every caller gets while something is changed under them.
+/// Successful calls that every worker must make during a change.
 const MEANWHILE: u64 = 20;
 
-/// What the steps of the drill share.
+/// State shared by the steps of a drill.
 struct Drill {
-    /// Of whoever has an OpenPGP key. First, so that its agent ends before its folder is gone.
+    /// The keyring of the custodian who uses OpenPGP. It is the first field, so that its agent stops before the folder
+    /// is removed.
     openpgp: Option<Keys>,
     cluster: Cluster,
     tale: Tale,
     tokens: Vec<Token>,
-    /// Who holds the shares that count.
+    /// The holders of the current shares.
     holders: Vec<Custodian>,
-    /// Where their share files lie.
+    /// The folder of their share files.
     shares: PathBuf,
     /// How many of them open the cluster.
     threshold: usize,
-    /// Something that was encrypted in the beginning.
+    /// A ciphertext from the start of the drill.
     sealed: Vec<u8>,
 }
 
-/// Runs the whole drill of custodians. A failure says at which step.
+/// Runs the whole drill for custodians. A failure names its step.
 pub async fn run() -> Result<()> {
     let mut tale = Tale::default();
     say("A drill for custodians: three nodes on this machine, five people, then seven.");
@@ -53,7 +54,7 @@ pub async fn run() -> Result<()> {
 }
 
 async fn begin(tale: &mut Tale) -> Result<Drill> {
-    tale.step("A cluster is founded and opened");
+    tale.step("A cluster is initialized and opened");
     let mut cluster = Cluster::prepare(3, "drill")?;
     let tokens = cluster.nodes.iter_mut().map(|node| Token::give(node, false)).collect::<Result<_>>()?;
     cluster.nodes.iter().try_for_each(Token::make_key)?;
@@ -80,12 +81,12 @@ async fn story(drill: &mut Drill) -> Result<()> {
     loss::go_on_alone(drill).await?;
     loss::begin_from_a_file(drill).await?;
     loss::read_the_transcripts(drill)?;
-    say(format_args!("\nAll of it held, in {:.0} s. Nothing is left running.", drill.tale.seconds()));
+    say(format_args!("\nAll checks passed in {:.0} s. Nothing is left running.", drill.tale.seconds()));
     Ok(())
 }
 
 impl Drill {
-    /// Goes on with a tale, and a cluster whose custodians have the shares that they got first.
+    /// Takes over `narrator`, and a cluster whose custodians still have their first shares.
     fn of(cluster: Cluster, tale: &mut Tale) -> Drill {
         let (holders, shares) = (cluster.custodians.clone(), cluster.folder.join("shares"));
         let (tale, tokens, threshold, sealed) = (std::mem::take(tale), Vec::new(), THRESHOLD, Vec::new());
@@ -96,7 +97,7 @@ impl Drill {
         self.shares.join(format!("{}.share", who.name))
     }
 
-    /// Callers that each know one node alone: no other could step in for it.
+    /// Starts one encrypting worker per node. Each knows only its node, so failover cannot hide an error.
     fn callers(&self, while_what: &str) -> Result<Vec<Worker>> {
         let nodes = self.cluster.nodes.iter().map(|node| node.id());
         let begin = |node: u64| {
@@ -106,7 +107,7 @@ impl Drill {
         nodes.map(begin).collect()
     }
 
-    /// Goes on with the load for a while, ends it, and tells that nobody was refused.
+    /// Lets the workers run a little longer, stops them, and checks that no call failed.
     async fn nobody_noticed(&self, callers: Vec<Worker>) -> Result<()> {
         for caller in &callers {
             caller.more(MEANWHILE).await?;
@@ -121,12 +122,12 @@ impl Drill {
         self.tale.same(&failed, &0, format_args!("meanwhile {answered} encryptions at three nodes, and none failed"))
     }
 
-    /// As many holders as open the cluster bring their shares to a node.
+    /// A threshold of holders offer their shares to a node.
     fn bring_shares(&self, node: u64) -> Result<()> {
         let address = self.cluster.node(node)?.address();
         for who in &self.holders[..self.threshold] {
             let came = who.offer(address, &self.share(who))?;
-            self.tale.check(came.code == 0, format_args!("{} brings a share", who.name))?;
+            self.tale.check(came.code == 0, format_args!("{} offers a share", who.name))?;
         }
         Ok(())
     }
@@ -144,11 +145,11 @@ impl Drill {
                 return Err(HarnessError::new(format!("node {} decrypts to something else", node.id())));
             }
         }
-        self.tale.check(true, "every node decrypts what was encrypted in the beginning")
+        self.tale.check(true, "every node decrypts the ciphertext from the start of the drill")
     }
 
-    /// Custodians let a node go on without those that are lost, and the nodes `with` beside it. It ends, is started again, and
-    /// opened.
+    /// Recovers `node`, together with the nodes `with`, under the custodians' mandate. The node exits, is restarted,
+    /// and is opened.
     async fn recover(&mut self, node: u64, with: &[u64]) -> Result<()> {
         let digest = recovery::request(&self.cluster, node, with)?;
         self.tale.tell(format_args!("node {node} asks for a mandate: {}..", &digest[..16]));
@@ -157,8 +158,8 @@ impl Drill {
             self.tale.tell(format_args!("{} signs it", who.name));
         }
         recovery::start_again(&mut self.cluster, node).await?;
-        self.tale.check(true, "with the last signature the node ended; people have started it again")?;
+        self.tale.check(true, "the node exited after the last signature, and was restarted")?;
         self.bring_shares(node)?;
-        self.all_are_open("it is opened").await
+        self.all_are_open("the node is open").await
     }
 }

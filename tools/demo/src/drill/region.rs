@@ -1,5 +1,5 @@
-//! The drill of operators who have a second region. The votes move there and back, then the first region is lost, and at last
-//! everything but a backup.
+//! The drill for operators with a second region. The votes move there and back. Then the first region is lost, and
+//! finally everything but a backup.
 
 use super::Drill;
 use claviger_harness::attempts::{Attempt, read};
@@ -17,22 +17,22 @@ use claviger_harness::tale::{Tale, say};
 use claviger_proto::v1::NodeStatus;
 use std::path::{Path, PathBuf};
 
-/// Between the regions, in milliseconds.
+/// Round-trip time between the regions, in milliseconds.
 const ROUND_TRIP_MS: u64 = 30;
 /// Longest that writes may pause while the votes move, in milliseconds: several times what it takes on an idle machine.
 const PAUSE_MS_MAX: f64 = 3_000.0;
-/// Writes of a client that are waited for.
+/// Successful writes to wait for.
 const WRITES: u64 = 20;
 const LAG: &str = "claviger_raft_peer_lag_seconds{peer=\"4\"}";
 
 /// The first region, switched off.
 struct Lost {
     nodes: Vec<Node>,
-    /// What a client had written there.
+    /// The journal of the client that was writing there.
     journal: PathBuf,
 }
 
-/// Runs the whole drill. A failure says at which step.
+/// Runs the whole drill. A failure names its step.
 pub async fn run() -> Result<()> {
     let mut tale = Tale::default();
     say("A drill for operators: two regions of three nodes each, all on this machine.");
@@ -63,11 +63,11 @@ async fn story(drill: &mut Drill, regions: &mut Regions) -> Result<()> {
     go_on_in_the_second_region(drill, &lost.journal).await?;
     the_first_region_comes_back(drill, lost.nodes)?;
     restore_a_backup(drill, regions).await?;
-    say(format_args!("\nAll of it held, in {:.0} s. Nothing is left running.", drill.tale.seconds()));
+    say(format_args!("\nAll checks passed in {:.0} s. Nothing is left running.", drill.tale.seconds()));
     Ok(())
 }
 
-/// There and back. Answers the client that wrote meanwhile, and goes on.
+/// Moves the votes to the second region and back. Returns the writer, which keeps running.
 async fn move_the_votes(drill: &mut Drill) -> Result<Worker> {
     drill.tale.step("The votes move to the second region, and back");
     let writer = write(drill, "first")?;
@@ -101,12 +101,12 @@ async fn lose_the_first_region(drill: &mut Drill, writer: Worker) -> Result<Lost
 }
 
 async fn go_on_in_the_second_region(drill: &mut Drill, journal: &Path) -> Result<()> {
-    drill.tale.step("The second region goes on");
+    drill.tale.step("The second region takes over");
     let is_lost = |nodes: &[NodeStatus]| nodes.iter().all(|node| node.reachable == (node.node > 3));
     let status = drill.cluster.settled("without the first region", is_lost).await?;
     let furthest = status.nodes.iter().filter(|node| node.reachable).max_by_key(|node| node.last_log_index);
     let survivor = furthest.about("no node is left")?.node;
-    // From here on it is asked first.
+    // From here on, the survivor is called first.
     drill.cluster.nodes.sort_by_key(|node| node.id() != survivor);
     let reported = drill.cluster.status_at(survivor).await?.revision;
     drill.tale.tell(format_args!("node {survivor} has the longest log, and reports revision {reported}"));
@@ -121,7 +121,7 @@ async fn go_on_in_the_second_region(drill: &mut Drill, journal: &Path) -> Result
     drill.tale.check(true, "clients create keys again")
 }
 
-/// Lets two more nodes vote.
+/// Promotes two more nodes to voters.
 fn vote(drill: &Drill, nodes: &[u64]) -> Result<()> {
     let names = nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
     let tool = drill.cluster.tool(&drill.cluster.administrator);
@@ -129,14 +129,14 @@ fn vote(drill: &Drill, nodes: &[u64]) -> Result<()> {
     drill.tale.check(true, format_args!("nodes {names} vote, too"))
 }
 
-/// Nothing is lost that was acknowledged up to the revision that the survivor had reported.
+/// Checks that every key acknowledged up to the survivor's `reported` revision still exists.
 async fn is_there(drill: &Drill, journal: &Path, reported: u64) -> Result<()> {
     let present = all_keys(&drill.cluster).await?;
     let acknowledged = read(journal)?.into_iter().filter(|attempt| attempt.ok);
     let (until, later): (Vec<Attempt>, Vec<Attempt>) = acknowledged.partition(|attempt| attempt.revision <= reported);
     let missing = |all: &[Attempt]| all.iter().filter(|attempt| !present.contains(&attempt.what)).count();
-    drill.tale.check(!until.is_empty(), format_args!("{} keys were acknowledged up to there", until.len()))?;
-    drill.tale.same(&missing(&until), &0, "all of them are there")?;
+    drill.tale.check(!until.is_empty(), format_args!("{} keys were acknowledged up to that revision", until.len()))?;
+    drill.tale.same(&missing(&until), &0, "all of them are present")?;
     drill.tale.tell(format_args!("acknowledged later: {} keys, of which {} are lost", later.len(), missing(&later)));
     Ok(())
 }
@@ -147,18 +147,18 @@ fn the_first_region_comes_back(drill: &mut Drill, mut nodes: Vec<Node>) -> Resul
         node.start(&drill.cluster.folder)?;
     }
     nodes.iter_mut().try_for_each(ends_as_removed)?;
-    drill.tale.check(true, "nodes 1, 2 and 3 learned that the others have gone on, and ended")
+    drill.tale.check(true, "nodes 1, 2 and 3 learned that the cluster was recovered without them, and exited")
 }
 
-/// A node ends by itself, because custodians have let others go on without it.
+/// Checks that a node exits by itself, because the cluster was recovered without it.
 fn ends_as_removed(node: &mut Node) -> Result<()> {
     let (status, said) = node.wait_end(SETTLED_WITHIN)?;
     let removed = status == 3 && said.contains("was removed from its cluster");
-    removed.then_some(()).about(format!("node {} ended with {status}: {said}", node.id()))
+    removed.then_some(()).about(format!("node {} exited with {status}: {said}", node.id()))
 }
 
 async fn restore_a_backup(drill: &mut Drill, regions: &mut Regions) -> Result<()> {
-    drill.tale.step("A third cluster goes on with a backup");
+    drill.tale.step("A third cluster is restored from a backup");
     let lineage = hex::encode(&drill.cluster.status().await?.lineage);
     let (bucket, auditor) = (Bucket::start(&drill.cluster.folder)?, drill.cluster.tool(&drill.cluster.auditor));
     bucket.backup(&auditor, &["once", "--lineage", &lineage])?;

@@ -1,4 +1,4 @@
-//! What is done with shares while everything goes on: shown, and replaced; and a dangerous call that waits for their holders.
+//! Verifies and replaces shares under load, and has their holders approve a root key rotation.
 
 use super::Drill;
 use claviger_harness::approval::{approve, number_of};
@@ -10,12 +10,12 @@ use claviger_harness::stage::{WITNESS, create, encrypt};
 use serde_json::Value;
 use std::path::Path;
 
-/// Everybody shows that they have their share, which opens nothing. Only then is the founding complete.
+/// Every custodian verifies their share, which unseals nothing. Initialization is complete only after that.
 pub async fn rehearse(drill: &mut Drill) -> Result<()> {
-    drill.tale.step("Custodians rehearse");
+    drill.tale.step("Custodians verify their shares");
     let early = drill.cluster.tool(&drill.cluster.administrator).run(&["key", "create", "early"])?;
     let refused = early.code == 1 && early.stderr.contains("not proven their share");
-    drill.tale.check(refused, "two have not shown yet that their share opens: no key can be made")?;
+    drill.tale.check(refused, "two custodians have not verified their shares yet, so no key can be created")?;
     for who in &drill.holders {
         let share = drill.share(who);
         let words = ["custodian", "rehearse", path(&share), "--identity", path(&who.private)];
@@ -24,21 +24,21 @@ pub async fn rehearse(drill: &mut Drill) -> Result<()> {
     let said = drill.cluster.tool(&drill.cluster.operator).must(&["--output", "json", "operator", "shares"])?.json()?;
     let shown = said["shares"].as_array().about("a list of shares")?;
     let proven = shown.iter().filter(|share| share["proven_time"].is_string()).count();
-    let what = "each has shown that their share is there; none has left its holder";
+    let what = "every custodian has verified their share; no share left its holder";
     drill.tale.same(&proven, &drill.holders.len(), what)?;
     create(&drill.cluster, WITNESS).await?;
     drill.sealed = encrypt(&drill.cluster, 1, WITNESS, b"before").await?;
-    drill.tale.tell("a key is made, and something is encrypted");
+    drill.tale.tell("a key is created, and a message is encrypted");
     Ok(())
 }
 
-/// Another root key comes when three of five have approved it, and nobody notices.
+/// Rotates the root key once three of five custodians have approved, without a failed call.
 pub async fn rotate_the_root_key(drill: &mut Drill) -> Result<()> {
-    drill.tale.step("Another root key, which three of five must approve");
+    drill.tale.step("The root key is rotated, which three of five custodians must approve");
     let administrator = drill.cluster.tool(&drill.cluster.administrator);
     let ticket = drill.cluster.folder.join("unwanted.ticket");
     let waits = number_of(&administrator.run(&["operator", "join", "9", "--ticket", path(&ticket)])?)?;
-    drill.tale.tell("in a new cluster, a ticket for another node waits for custodians already");
+    drill.tale.tell("even in a new cluster, a join ticket needs the custodians' approval");
     let (ada, ben, cleo) = (&drill.holders[0], &drill.holders[1], &drill.holders[2]);
     drill.cluster.tool(&ben.credentials).must(&["approval", "withdraw", &waits])?;
     administrator.must(&["role", "set", &ada.uri(), "--kind", "administrator", "--kind", "custodian"])?;
@@ -46,18 +46,20 @@ pub async fn rotate_the_root_key(drill: &mut Drill) -> Result<()> {
     administrator.must(&[&["approval", "policy", "--approvals", "3"], &listed.concat()[..]].concat())?;
     let theirs = number_of(&drill.cluster.tool(&ada.credentials).run(&["operator", "rotate-root"])?)?;
     let own = approve(&drill.cluster, ada, &theirs)?;
-    drill.tale.check(own.code == 1, format_args!("{} asks for it, and cannot approve what she asks for", ada.name))?;
+    drill
+        .tale
+        .check(own.code == 1, format_args!("{} requests the rotation, and cannot approve her own request", ada.name))?;
     drill.cluster.tool(&ben.credentials).must(&["approval", "withdraw", &theirs])?;
 
     let callers = drill.callers("rotate")?;
     let number = number_of(&administrator.run(&["operator", "rotate-root"])?)?;
-    drill.tale.tell(format_args!("an administrator asks: it waits as {number}"));
+    drill.tale.tell(format_args!("an administrator requests the rotation: it waits for approval as request {number}"));
     for who in [ada, ben, cleo] {
         let signed = approve(&drill.cluster, who, &number)?;
         drill.tale.check(signed.code == 0, format_args!("{} reads and signs it", who.name))?;
     }
     let said = administrator.must(&["--output", "json", "operator", "rotate-root"])?.json()?;
-    drill.tale.same(&said["root"], &Value::from(2), "asked for again, it is done: root key 2 is in place")?;
+    drill.tale.same(&said["root"], &Value::from(2), "the repeated command succeeds: root key 2 is in place")?;
     drill.nobody_noticed(callers).await
 }
 
@@ -101,7 +103,8 @@ pub async fn rekey(drill: &mut Drill) -> Result<()> {
 }
 
 impl Drill {
-    /// Everybody proves what they were dealt, and agrees with the share that they had. `said`: what the administrator was told.
+    /// Every holder verifies their new share, and consents with their old one if they have one. `output` is that of the
+    /// administrator's command.
     fn all_accept(&self, said: &Value, holders: &[Custodian], dealt: &Path) -> Result<()> {
         let digest = said["resharing"]["digest"].as_str().about("a digest")?;
         let mut done = Value::Bool(false);
@@ -113,8 +116,8 @@ impl Drill {
             }
             words.extend(["--identity", path(&who.private)]);
             done = self.cluster.tool(&who.credentials).must(&words)?.json()?["progress"]["done"].clone();
-            self.tale.tell(format_args!("{} proves the new share", who.name));
+            self.tale.tell(format_args!("{} verifies the new share", who.name));
         }
-        self.tale.same(&done, &Value::Bool(true), "with the last of them the new shares are in place")
+        self.tale.same(&done, &Value::Bool(true), "after the last custodian, the new shares are in place")
     }
 }

@@ -20,7 +20,7 @@ const DECRYPTS: [Operation; 7] = [
     Operation::DecryptRaw,
     Operation::ExportObject,
 ];
-/// Other uses of a key. Looking a key up is none: a thief does that first.
+/// Other uses of a key. Looking up a key does not count as a use, because a thief would do that first.
 const USES: [Operation; 6] = [
     Operation::Encrypt,
     Operation::EncryptStream,
@@ -88,7 +88,7 @@ impl History {
         self.counted.keys()
     }
 
-    /// Says which records are missing between those that were counted, if any are. Each gap is told once.
+    /// Describes the records that are missing between those that were counted, if any. Each gap is reported once.
     pub fn take_gaps(&mut self) -> Option<String> {
         let mut gaps = Vec::new();
         for (node, runs) in &mut self.counted {

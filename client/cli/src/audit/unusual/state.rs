@@ -22,7 +22,7 @@ pub struct State {
     /// The start of the last run that read the logs of all members, in milliseconds since 1970.
     read_until: Option<u64>,
     pub history: History,
-    /// What was last said about nodes that have left.
+    /// The last warning that was printed about retired nodes.
     pub retired: Option<String>,
     shown: BTreeSet<(Day, Rule, String, Option<String>)>,
 }
@@ -63,7 +63,7 @@ impl State {
         }
     }
 
-    /// False if the same was shown for that day before.
+    /// Marks the finding as shown. False if the same finding was already shown for that day.
     pub fn note_shown(&mut self, finding: &Finding) -> bool {
         self.shown.insert((finding.hour / 24, finding.rule, finding.caller.clone(), finding.key.clone()))
     }

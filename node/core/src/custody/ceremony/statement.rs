@@ -67,8 +67,8 @@ impl CeremonyKey {
         [PRESENCE_DOMAIN, &self.challenge(index, bearer), &[u8::from(stays)]].concat()
     }
 
-    /// True if shares may be passed on from `other`: both ceremonies have the same cluster, seal epoch and custodians, and
-    /// overlap in time.
+    /// True if shares may be forwarded from `other`: both ceremonies have the same cluster, seal epoch and custodians,
+    /// and overlap in time.
     fn takes_from(&self, other: &CeremonyKey) -> bool {
         let about = |key: &CeremonyKey| (key.lineage, key.generation, key.seal_epoch, key.custodians);
         about(self) == about(other) && self.opened < other.expires && other.opened < self.expires
@@ -110,17 +110,18 @@ impl Canonical for CeremonyKey {
 /// moment and could sign with it, but it cannot make this signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Presence {
-    /// Ed25519 over the ceremony's challenge and `stays`.
+    /// Ed25519 over the ceremony's challenge and `no_forwarding`.
     pub signature: Signature,
-    /// True if the share must not go to another ceremony. Otherwise the host may pass it on, if shares have arrived at different
-    /// hosts.
+    /// True if the share must not go to another ceremony. Otherwise the host may forward it, if shares have arrived at
+    /// different hosts.
     pub stays: bool,
-    /// The ceremony to which the custodian offered the share, if its host passed the share on to another one.
+    /// The ceremony to which the custodian offered the share, if its host forwarded the share to another one.
     pub first: Option<Box<CeremonyKey>>,
 }
 
 impl Presence {
-    /// Signs for the bearer of share `index` in the ceremony of `key`. `own` signs with the bearer's own key.
+    /// Signs for the bearer of share `index` in the ceremony of `key`. `sign_with_own_key` signs with the bearer's own
+    /// key.
     pub fn sign(
         key: &CeremonyKey,
         (index, bearer): (u8, &Identity),
@@ -130,7 +131,7 @@ impl Presence {
         Presence { signature: own(&key.presence(index, bearer, stays)), stays, first: None }
     }
 
-    /// True if the holder signed for the ceremony of `key`, or for one from which the share may be passed on to it.
+    /// True if the holder signed for the ceremony of `key`, or for one from which the share may be forwarded to it.
     pub fn is_shown(&self, key: &CeremonyKey, holder: &Holder) -> bool {
         let first = self.first.as_deref();
         let came_to = first.unwrap_or(key);
@@ -139,12 +140,12 @@ impl Presence {
             && crypto::verify(&who.signing, &came_to.presence(holder.index, &who.identity, self.stays), &self.signature)
     }
 
-    /// True if the share may be passed on from ceremony `from` to ceremony `to`.
+    /// True if the share may be forwarded from ceremony `from` to ceremony `to`.
     pub fn may_go(&self, from: &CeremonyKey, to: &CeremonyKey) -> bool {
         !self.stays && to.takes_from(self.first.as_deref().unwrap_or(from))
     }
 
-    /// This presence for a ceremony that receives the share from the ceremony of `key`.
+    /// This proof, for a ceremony that receives the share from the ceremony of `key`.
     pub fn passed_on(&self, key: &CeremonyKey) -> Presence {
         let first = self.first.clone().unwrap_or_else(|| Box::new(key.clone()));
         Presence { first: Some(first), ..self.clone() }
@@ -173,14 +174,14 @@ impl SignedCeremonyKey {
         crypto::verify(host, &self.key.signed_bytes(), &self.signature)
     }
 
-    /// Decides whether a custodian may encrypt a share to the key. The config chain must be that of cluster `lineage`. The host
-    /// must be in its newest member list, or be the survivor in a recovery grant of enough custodians, and must have signed the
-    /// key. Nothing else that the server says is trusted.
+    /// Decides whether a custodian may encrypt a share to the key. The config chain must be that of cluster `lineage`.
+    /// The host must be in its newest member list, or be the survivor in a mandate of enough custodians, and must have
+    /// signed the key. Nothing else that the server says is trusted.
     ///
-    /// Returns the generation that the host begins, if a recovery grant lets it continue alone.
+    /// Returns the generation that the host begins, if a mandate lets it continue alone.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason why the key must not be trusted.
     pub fn trusted(
         &self,
         chain: &ConfigChain,

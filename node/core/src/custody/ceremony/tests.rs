@@ -238,20 +238,20 @@ fn who_came_to_a_ceremony_may_be_passed_on_to_another_that_lasts_if_they_let_it(
     assert!(came(&later).is_shown(&earlier, &holders[0]));
     assert!(came(&earlier).is_shown(&later, &holders[0]));
     assert!(came(&later).may_go(&later, &earlier));
-    assert!(!came(&later).is_shown(&earlier, &holders[1]), "somebody else's");
+    assert!(!came(&later).is_shown(&earlier, &holders[1]), "the proof is another holder's");
     let stays = shows_by(&later, &cluster.found[0].share, &alice, (true, own_key(&alice))).presence;
     assert!(stays.is_shown(&later, &holders[0]));
-    assert!(!stays.passed_on(&later).is_shown(&earlier, &holders[0]), "it was to go nowhere else");
+    assert!(!stays.passed_on(&later).is_shown(&earlier, &holders[0]), "the holder forbade forwarding");
     assert!(!stays.may_go(&later, &earlier));
     let let_go = Presence { stays: false, ..stays };
-    assert!(!let_go.passed_on(&later).is_shown(&earlier, &holders[0]), "and nobody else can say otherwise");
+    assert!(!let_go.passed_on(&later).is_shown(&earlier, &holders[0]), "the signature covers the flag");
     for other in [
         CeremonyKey { opened: UnixMs(10_000), ..later.clone() },
         CeremonyKey { seal_epoch: 1, ..later.clone() },
         CeremonyKey { custodians: Digest([7; 32]), ..later.clone() },
     ] {
         assert!(!came(&other).is_shown(&earlier, &holders[0]), "{other:?}");
-        assert!(!came(&other).may_go(&other, &earlier), "and nobody asks for it");
+        assert!(!came(&other).may_go(&other, &earlier), "the share must not be forwarded");
     }
 }
 

@@ -41,10 +41,10 @@ pub struct ClusterInit {
     pub approvals: Option<ApprovalPolicy>,
 }
 
-/// Spare shares beside the threshold: custodians leave, and paper burns.
+/// The minimum number of shares beyond the threshold, because custodians leave and shares get lost.
 pub const SPARES_MIN: usize = 2;
 
-/// Refuses fewer than [`SPARES_MIN`] spare shares, unless `insists`: after the loss of two shares, all keys could be
+/// Refuses fewer than [`SPARES_MIN`] spare shares, unless `allow_few`: after the loss of two shares, all keys could be
 /// lost.
 pub fn enough_spares(threshold: u8, count: usize, insists: bool) -> Result<(), InvalidRequest> {
     let few = count < usize::from(threshold) + SPARES_MIN;
@@ -138,7 +138,7 @@ impl Puts {
         self.raw(key, keyring.seal_record(lineage, &key, 0, plaintext, drbg.fresh()));
     }
 
-    /// Its preconditions say that none of the records exists.
+    /// The transaction's preconditions require that none of the records exists.
     fn txn(self, req: &ClusterInit, drbg: &mut Drbg) -> Txn {
         let txn = Txn {
             id: TxnId(drbg.fresh().spend()),
@@ -263,7 +263,7 @@ fn first_link(
     keyring_value: &[u8],
     keyring: &Keyring,
 ) -> SignedConfig {
-    // Without custodians there is no such record, and the cluster config has the hash of nothing.
+    // Without custodians there is no such record, and the cluster config holds the hash of empty input.
     let custodians = locked.custodians.as_ref().map(Canonical::to_bytes).unwrap_or_default();
     keyring.sign_header(ClusterConfig {
         lineage,

@@ -1,4 +1,4 @@
-//! The transactions of custody. Callers find them in [`crate::decide`], beside all others.
+//! Custody transactions. [`crate::decide`] exports them beside all other transactions.
 
 pub(crate) mod init;
 pub(crate) mod reshare;

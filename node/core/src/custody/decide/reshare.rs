@@ -77,12 +77,12 @@ pub fn begin_resharing(
         custodians: holders,
         slot: free_slot(txn_ctx.view)?,
     };
-    // A random root key that is not in use: the record can be read on every disk, and the custodians have not agreed to
-    // these shares yet.
+    // Lock a random placeholder instead of the real root key: the record is readable on every disk, and the custodians
+    // have not agreed to these shares yet.
     let nothing = Root::new(newest.header.root, Secret32::of(drbg.fresh()));
     let (slot, next, shares) = sharing.deal(&nothing, txn_ctx.lineage, drbg)?;
-    // From the shown date, not from cluster time, which moves only once a minute: transcripts show it as the time of
-    // dealing.
+    // Counted from the displayed date, not from cluster time, which advances only once a minute: transcripts show it as
+    // the time of dealing.
     let (expires, opener) = (txn_ctx.date().max(txn_ctx.now).plus_ms(RESHARING_MS), permit.caller().identity().clone());
     let (lineage, generation) = (txn_ctx.lineage, newest.header.generation);
     let resharing = Resharing { lineage, generation, next, slot, expires, opener };
@@ -177,15 +177,15 @@ pub fn underway(txn_ctx: &TxnContext<'_>) -> Result<Option<Underway>, InternalEr
     Ok(dealt(txn_ctx)?.filter(|found| txn_ctx.now < found.resharing().expires))
 }
 
-/// As [`underway`], and also an expired resharing to which enough old holders agreed: they may have destroyed their old
-/// shares.
+/// Like [`pending_resharing`], but also returns an expired resharing to which enough old holders agreed: they may have
+/// destroyed their old shares.
 pub fn dealt(txn_ctx: &TxnContext<'_>) -> Result<Option<Underway>, InternalError> {
     let Some((found, _)) = read_open::<Underway>(txn_ctx.view, &RecordKey::only(Table::Resharing))? else {
         return Ok(None);
     };
     let generation = newest_header(txn_ctx.view)?.map(|(newest, _)| newest.header.generation);
     let Resharing { expires, generation: of, .. } = found.resharing();
-    // 0 if one of the new holders has lost the role since.
+    // `expires` is 0 if one of the new holders has lost the role since the shares were dealt.
     let counts = *expires > UnixMs(0) && (txn_ctx.now < *expires || found.signed.is_agreed());
     let counts = counts && generation == Some(*of);
     Ok(Some(found).filter(|_| counts))
@@ -202,7 +202,7 @@ pub fn finish_resharing(txn_ctx: &TxnContext<'_>, next: &Next, drbg: &mut Drbg) 
     Ok(Some(unasked(txn_ctx, preconditions, puts, deletes, drbg)))
 }
 
-/// Replaces the old shares by the new ones.
+/// The writes that replace the old shares by the new ones.
 struct Swap {
     turned: Turned,
     deletes: Vec<RecordKey>,

@@ -61,7 +61,7 @@ pub(crate) fn at_will(txn_ctx: &TxnContext<'_>) -> Result<(), InvalidRequest> {
 
 const TERMS: &str = "root keys that records have yet to follow";
 
-/// Another root key or keyring, with the cluster config that names it and the resealed slots.
+/// The writes for a new root key or keyring, with the cluster config that names it and the resealed slots.
 pub(crate) struct Turned {
     pub puts: Vec<Put>,
     pub preconditions: Vec<Precondition>,
@@ -217,11 +217,7 @@ mod tests {
             rotate_root(&cluster.txn_ctx(), cluster.permit(Cluster), &next, TxnMetadata::default(), &mut luck).unwrap();
         assert_eq!(rotates(&mut cluster, &root(2)), Ok(2));
         assert!(cluster.apply(&one.txn).is_err());
-        assert_eq!(
-            rotates(&mut cluster, &root(2)),
-            Err(UnavailableReason::Contended.into()),
-            "that number has been given"
-        );
+        assert_eq!(rotates(&mut cluster, &root(2)), Err(UnavailableReason::Contended.into()), "that number is taken");
     }
 
     #[test]
@@ -245,6 +241,6 @@ mod tests {
         let added = KeySlot::make(2, SlotKind::Static, &slot_kek, &root(1), &cluster.lineage, &mut luck);
         let mut cluster = TestCluster::founded();
         cluster.put_open(added.key(), added.to_bytes());
-        assert!(matches!(rotates(&mut cluster, &root(2)), Err(Error::Internal(_))), "nor to one more");
+        assert!(matches!(rotates(&mut cluster, &root(2)), Err(Error::Internal(_))), "an inserted slot");
     }
 }

@@ -1,5 +1,5 @@
-//! HSM slots beside the custodians' slot: add, remove, and arm them again after a seal-all, once custodians have
-//! unsealed the cluster.
+//! HSM slots beside the custodians' slot: adds and removes them, and arms them again after a seal-all, once custodians
+//! have unsealed the cluster.
 
 use super::root_key::{Next, Turned, all_slots, at_will, relocked, slots};
 use super::seal::{following, newest_header, place};
@@ -37,8 +37,8 @@ pub fn free_slot(view: &dyn View) -> Result<u32, Error> {
     last.checked_add(1).ok_or(InvalidRequest::TooMany("slots").into())
 }
 
-/// Nodes with HSM slots, at least, if unsealing needs custodians and an HSM: without any HSM the cluster could never be
-/// unsealed again.
+/// The minimum number of nodes with HSM slots if unsealing needs custodians and an HSM: without any HSM the cluster
+/// could never be unsealed again.
 const HSM_NODES_MIN: usize = 2;
 
 /// Number of members with HSM slots.
@@ -51,7 +51,7 @@ fn hsm_nodes(slots: &[KeySlot], roster: &MemberList) -> usize {
     slots.iter().filter_map(of).collect::<BTreeSet<NodeId>>().len()
 }
 
-/// Refuses to remove an HSM that unsealing needs. `left` are the slots of `all` that stay.
+/// Refuses to remove an HSM that unsealing needs. `remaining` are the slots of `all` that stay.
 pub(crate) fn enough_hsms(all: &[KeySlot], left: &[KeySlot], roster: &MemberList) -> Result<(), InvalidRequest> {
     let (before, after) = (hsm_nodes(all, roster), hsm_nodes(left, roster));
     let too_few = takes_both(left) && after < HSM_NODES_MIN && after < before;

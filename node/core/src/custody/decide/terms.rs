@@ -203,12 +203,15 @@ mod tests {
     fn another_term_comes_when_it_is_asked_for_and_every_quarter_of_a_year() {
         let mut cluster = TestCluster::founded();
         let (root, mut luck) = (root(1), cluster.luck());
-        assert!(rotate_barrier_in_time(&cluster.txn_ctx(), &root, &mut luck).unwrap().is_none(), "it has just come");
+        assert!(
+            rotate_barrier_in_time(&cluster.txn_ctx(), &root, &mut luck).unwrap().is_none(),
+            "the term has just begun"
+        );
         let txn = rotate_barrier(&cluster.txn_ctx(), cluster.permit(Cluster), &root, TxnMetadata::default(), &mut luck)
             .unwrap();
         assert_eq!(txn.outcome, 2);
         cluster.now = cluster.now.plus_ms(TERM_MS);
-        let txn = rotate_barrier_in_time(&cluster.txn_ctx(), &root, &mut luck).unwrap().expect("its time is over");
+        let txn = rotate_barrier_in_time(&cluster.txn_ctx(), &root, &mut luck).unwrap().expect("the term has expired");
         assert!(cluster.chain().with(&txn).is_some(), "the state machine takes it");
         let two = cluster.keyring.with_another_term(cluster.now, &mut luck);
         let one = std::mem::replace(&mut cluster.keyring, two);
@@ -217,7 +220,7 @@ mod tests {
         assert_eq!(early.map(|one| one.outcome), Err(InvalidRequest::BadRequest(ON_THEIR_WAY).into()));
         cluster.keyring = one;
         let stale = rotate_barrier_in_time(&cluster.txn_ctx(), &self::root(2), &mut luck);
-        assert_eq!(stale.map(drop), Err(UnavailableReason::Contended.into()), "another root key has come");
+        assert_eq!(stale.map(drop), Err(UnavailableReason::Contended.into()), "the root key was rotated");
     }
 
     #[test]

@@ -116,9 +116,10 @@ pub fn shares(view: &dyn View) -> Result<Shares, Error> {
     Ok(Shares { custodians, proven, barred })
 }
 
-/// Refuses until every custodian has verified their share, unless the cluster was initialized with `unproven`. A share
-/// that was sealed to the wrong key would be missing at the next unseal, and with it every key in the cluster.
-/// Resharing does not need this check: new shares replace old ones only after all are verified.
+/// Refuses until every custodian has verified their share, unless the cluster was initialized with
+/// `allow_unverified_shares`. A share that was sealed to the wrong key would be missing at the next unseal, and with it
+/// every key in the cluster. Resharing does not need this check: new shares replace old ones only after all are
+/// verified.
 ///
 /// # Errors
 /// `SharesUnproven`.

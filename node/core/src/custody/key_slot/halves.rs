@@ -1,6 +1,6 @@
-//! Halves of the root key R, for clusters that need both custodians and an HSM to open. Custodians' slots hold one half, HSM
-//! slots the other, and no slot holds R. Each half is sealed to the public keys of its slots, so a new root key needs no
-//! ceremony. If one lock were inside the other, it would.
+//! Halves of the root key R, for clusters that need both custodians and an HSM to open. Custodians' slots hold one
+//! half, HSM slots the other, and no slot holds R. Each half is sealed to the public keys of its slots, so a new root
+//! key needs no ceremony. Nesting one lock inside the other would need one.
 
 use super::{Root, SlotKind};
 use crate::crypto::equal;

@@ -1,4 +1,4 @@
-//! Tests of recovery grants in a test cluster: three of five custodians, one node.
+//! Tests of mandates in a test cluster: three of five custodians, one node.
 
 use super::*;
 use crate::cluster_config::{ClusterConfig, SignedConfig};
@@ -70,7 +70,7 @@ fn the_survivor_of_three_custodians_is_alone_in_the_next_generation() {
     let (chain, now) = (cluster.chain(), roster(&cluster.records).unwrap());
     let head = &chain.head().unwrap().header;
     assert_eq!((head.generation, head.txn_key.number), (2, before.number + 1));
-    assert_eq!(head.mandate.as_deref(), Some(&given), "whoever has the chain can verify it");
+    assert_eq!(head.mandate.as_deref(), Some(&given), "the config chain contains the mandate");
     assert_eq!((now.voters(), now.member(NodeId(1)).map(|m| m.role)), ([NodeId(9)].into(), Some(Role::Retired)));
     assert!(!given.follows(&chain), "it begins one generation");
     assert!(matches!(decided(&mut cluster, given), Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))));
@@ -101,7 +101,7 @@ fn nothing_less_than_enough_good_signatures_of_the_custodians_counts() {
     assert!(bad(&|m| m.consents[1] = m.consents[0].clone()), "one custodian twice");
     assert!(bad(&|m| m.consents.swap(0, 1)), "out of order");
     assert!(bad(&|m| m.consents[0].signature.0[5] ^= 1), "a flipped bit");
-    assert!(bad(&|m| m.consents[0].own.0[5] ^= 1), "by somebody who has the share, and not its holder's own key");
+    assert!(bad(&|m| m.consents[0].own.0[5] ^= 1), "signed with the share but not with the holder's own key");
     assert!(bad(&|m| m.consents.push(Consent { index: 9, ..m.consents[0].clone() })));
     assert!(bad(&|m| m.consents[0].index = 2), "in another's name");
     assert!(bad(&|m| m.mandate.survivor.disk = DiskId([8; 16])), "for another disk");
@@ -208,7 +208,7 @@ fn a_recovery_grant_follows_from_the_chain_that_its_custodians_were_shown_and_a_
         assert!(given.follows(&cluster.chain()));
     }
     sealed_all(&mut cluster);
-    assert!(!given.follows(&cluster.chain()), "the cluster has gone on");
+    assert!(!given.follows(&cluster.chain()), "the head config is too old");
 }
 
 #[test]
@@ -231,13 +231,13 @@ fn a_chain_that_begins_a_generation_is_named_by_a_roster_of_the_survivor_alone()
             ..head.header.clone()
         };
         let by_t = cluster.keyring.sign_header(header);
-        assert!(SignedConfig::from_bytes(&by_t.to_bytes()).is_err(), "such a link has two signatures");
+        assert!(SignedConfig::from_bytes(&by_t.to_bytes()).is_err(), "such a config has two signatures");
         assert!(before.longer(vec![by_t.clone()]).is_none(), "the transaction key alone begins nothing");
         assert!(before.longer(vec![sign_as_survivor(&seeded(1), by_t.clone())]).is_none(), "nor does another node");
         before.longer(vec![sign_as_survivor(&seeded(9), by_t)]).unwrap().named(roster.clone()).is_some()
     };
     assert!(named(&alone));
-    assert!(!named(&shared), "somebody else is present");
+    assert!(!named(&shared), "another member is present");
     let txn = decided(&mut cluster, given.clone()).unwrap();
     cluster.apply(&txn).unwrap();
     let chain = cluster.chain();
@@ -404,5 +404,5 @@ fn custodians_are_asked_for_nothing_that_could_not_come_to_be() {
     let header = ClusterConfig { number: 1, previous, roster, ..head.header };
     let full = chain.longer(vec![cluster.keyring.sign_header(header)]).unwrap().named(full).unwrap();
     assert_eq!(told(&full, &stranger()), Some(Error::InvalidRequest(InvalidRequest::TooMany("nodes"))));
-    assert_eq!(told(&full, &own), None, "who has a line already needs no other");
+    assert_eq!(told(&full, &own), None, "a member needs no new entry");
 }

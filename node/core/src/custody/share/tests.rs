@@ -199,7 +199,7 @@ fn refuses_shares_of_every_wrong_kind_by_name() {
         assert_eq!(with(Share::new(other.unwrap(), 3, y).unwrap()), Err(ShareError::Foreign(3)));
     }
     assert_eq!(combine(&chosen(&shares, 0b111), &ctx, &holders[..2]).err(), Some(ShareError::Unheld(3)));
-    assert_eq!(with(chosen(&shares, 0b00100).remove(0)), Ok(()), "and the true one is taken");
+    assert_eq!(with(chosen(&shares, 0b00100).remove(0)), Ok(()), "the real share is accepted");
 }
 
 #[test]

@@ -79,7 +79,7 @@ fn a_file_tells_whose_shares_the_cluster_has_dealt() {
     assert_eq!(told(&one, 2), None);
     let mut friends = one.clone();
     friends.custodians.threshold = 2;
-    assert_eq!(told(&friends, 1), None, "the header chain names others");
+    assert_eq!(told(&friends, 1), None, "the config chain names others");
     assert_eq!(file(&cluster, vec![one]).custodians(&Lineage([7; 32]), 1), None);
 }
 

@@ -134,7 +134,7 @@ fn a_call_waits_until_enough_have_approved_and_uses_that_up() {
     let new = found(&cluster, "new");
     for _ in 0..2 {
         assert_eq!(signs(&mut cluster, "alice", &new).unwrap().approvals.len(), 1);
-        assert_eq!(missing(asks(&mut cluster, ADMIN, "new")), 1, "who signs twice counts once");
+        assert_eq!(missing(asks(&mut cluster, ADMIN, "new")), 1, "a custodian who signs twice counts once");
     }
     signs(&mut cluster, "dave", &new).unwrap();
     assert_eq!(missing(asks(&mut cluster, ADMIN, "other")), 2, "another call");
@@ -144,7 +144,7 @@ fn a_call_waits_until_enough_have_approved_and_uses_that_up() {
     let all = petitions(&cluster.txn_ctx(), None, 99).unwrap().petitions;
     let (kept, wanted) = all.iter().find(|(one, _)| one.petition == new).unwrap();
     assert_eq!(*wanted, None, "it needs no more");
-    assert!(kept.done == Some(cluster.now) && kept.approvals.len() == 2, "for whoever wants to verify it");
+    assert!(kept.done == Some(cluster.now) && kept.approvals.len() == 2, "the approvals are kept for verification");
     assert_eq!(signs(&mut cluster, "bob", &new).map(drop), Err(InvalidRequest::NotFound.into()));
 }
 
@@ -213,7 +213,7 @@ fn approvals_count_of_those_who_are_custodians_when_it_happens() {
     agreed(&mut cluster, &reshared);
     let next = Root::new(2, Secret32::of(cluster.luck().fresh()));
     swaps(&mut cluster, reshared, &next);
-    assert_eq!(missing(asks(&mut cluster, ADMIN, "new")), 2, "before other custodians it is another call");
+    assert_eq!(missing(asks(&mut cluster, ADMIN, "new")), 2, "new custodians must approve from the start");
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn a_call_that_waits_is_taken_back_with_what_was_said_of_it() {
     assert_eq!(
         signs(&mut cluster, "alice", &new).map(drop),
         Err(InvalidRequest::NotFound.into()),
-        "the old word counts no more"
+        "the withdrawn call cannot be approved"
     );
 }
 

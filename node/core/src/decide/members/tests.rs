@@ -61,7 +61,7 @@ fn a_node_joins_votes_in_the_place_of_another_and_that_one_is_retired() {
         retire_member(&cluster.txn_ctx(), cluster.permit(Cluster), NodeId(1), &next, request(1, "retire"), &mut luck)
     };
     let had = retires(&cluster, 1).map(|decision| decision.outcome);
-    assert_eq!(had, Err(UnavailableReason::Contended.into()), "whoever leaves has the root key that is to come");
+    assert_eq!(had, Err(UnavailableReason::Contended.into()), "the retiring node must not hold the next root key");
     let decision = retires(&cluster, 2).unwrap();
     assert_eq!(decision.outcome, 4);
     cluster.apply(&decision.txn).unwrap();
@@ -71,7 +71,7 @@ fn a_node_joins_votes_in_the_place_of_another_and_that_one_is_retired() {
     let renewed = crate::keyring::Keyring::open(&root, &cluster.lineage, &sealed).unwrap();
     assert_eq!((renewed.txn_key(), sha256(&[&sealed])), (head.txn_key, head.keyring));
     let opened = crate::keyring::Keyring::open(&kept.unwrap(), &cluster.lineage, &sealed);
-    assert!(opened.is_none(), "it takes this very entry, and opens nothing of it");
+    assert!(opened.is_none(), "the retired node receives this entry, but cannot decrypt it");
     assert_ne!(renewed.audit_tag(b"x").0, cluster.keyring.audit_tag(b"x").0);
     assert_eq!(
         renewed.key_record(&crate::decide::test_cluster::name("a")),
@@ -94,7 +94,7 @@ fn refuses_tickets_that_are_spent_over_or_for_somebody_else() {
     );
     let late = cluster.now;
     cluster.now = late.plus_ms(1_000);
-    assert_eq!(joins(&mut cluster, &ticket, &line(2)), Err(InvalidRequest::NotFound.into()), "over");
+    assert_eq!(joins(&mut cluster, &ticket, &line(2)), Err(InvalidRequest::NotFound.into()), "expired");
     cluster.now = late;
     assert_eq!((joins(&mut cluster, &ticket, &line(2)), joins(&mut cluster, &ticket, &line(2))), (Ok(true), Ok(false)));
     let other_disk = Member { disk: DiskId([9; 16]), ..line(2) };
@@ -128,7 +128,7 @@ fn no_more_tickets_are_open_than_one_transaction_takes_back() {
     };
     assert_eq!(one_more(&mut cluster), Err(InvalidRequest::TooMany("open tickets").into()));
     cluster.now = cluster.now.plus_ms(1_000);
-    assert_eq!(one_more(&mut cluster), Ok(()), "those are over");
+    assert_eq!(one_more(&mut cluster), Ok(()), "the others have expired");
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn strict() -> TestCluster {
     cluster
 }
 
-/// The preconditions of a call that may be made; the error of one that waits or is refused.
+/// Returns the preconditions if the call may proceed, and the error if it needs approval or is refused.
 fn call(
     cluster: &mut TestCluster,
     (by, operation): (&str, Operation),

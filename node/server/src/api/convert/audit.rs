@@ -31,7 +31,8 @@ fn search_audit(req: v1::AuditSearch) -> Parsed<SearchRequest> {
         let known = Operation::ALL.iter().find(|operation| operation.word() == word);
         known.copied().ok_or(wanted("operations that this release knows, as Encrypt"))
     };
-    // Here and not in the command line, which must not name SignVersion to a node of 0.2.0.
+    // A search for Sign also finds SignVersion. The server adds it, because the command line must not send SignVersion
+    // to a node of 0.2.0.
     let sign_version =
         req.operations.iter().any(|word| word == Operation::Sign.word()).then_some(Ok(Operation::SignVersion));
     let filter = RecordFilter {

@@ -146,7 +146,7 @@ pub(in crate::api) fn batch_re_encrypt_done(done: Batched<ReEncrypted>) -> v1::B
     v1::BatchReEncryptResponse { results: done.answers.into_iter().map(result).collect(), revision }
 }
 
-/// Fails if the frame has no item. If an item is invalid, only its own answer says so.
+/// Fails if the frame has no item. An invalid item does not fail the stream: only that item gets an error.
 pub(in crate::api) fn pipeline_item(frame: v1::PipelineRequest, names: &mut Names) -> Parsed<PipelineItem> {
     use pipeline_request::Ask;
     let req = match frame.ask.ok_or(wanted("encrypt, decrypt or re_encrypt in every frame"))? {

@@ -14,7 +14,8 @@ fn one(version: u32) -> Parsed<u32> {
     if version > 0 { Ok(version) } else { Err(bad_field("version", "must be given; versions count from 1")) }
 }
 
-/// A forgotten `version` must not mean all of them.
+/// None means all versions. That needs `all_versions`, so that a missing `version` cannot select all of them by
+/// accident.
 fn one_or_all(version: u32, all: bool) -> Parsed<Option<u32>> {
     match (version, all) {
         (0, true) => Ok(None),
@@ -81,7 +82,7 @@ pub(in crate::api) fn import_key_done(key: KeyAt) -> v1::ImportKeyResponse {
 
 pub(in crate::api) fn export_key_version(mut req: v1::ExportKeyVersionRequest) -> Parsed<ExportRequest> {
     let request = stamp(&mut req, |req| &mut req.request_id)?;
-    // Exactly one, so that custodians cannot be shown another key than the one that is used.
+    // Requires exactly one PEM block, so that custodians cannot be shown a different key from the one that is used.
     let blocks = pem::parse_many(bounded("public_key", req.public_key.into(), VALUE_BYTES_MAX)?).unwrap_or_default();
     let [block] = &blocks[..] else { return Err(bad_field("public_key", "must be one public key in PEM")) };
     let to = WrapRecipient::parse(block.contents()).map_err(|why| bad_field("public_key", why))?;

@@ -59,7 +59,7 @@ fn proof_out(proof: &Proof) -> v1::ClusterProof {
 
 type Parsed<T> = Result<T, Error>;
 
-/// Rows of one page of a list, if the caller does not say how many.
+/// Rows of one page of a list, if the caller gives no page size.
 const PAGE_ROWS: u32 = 100;
 /// Rows of one page of a list, at most.
 const PAGE_ROWS_MAX: u32 = 256;
@@ -81,7 +81,8 @@ fn key_name(name: &str) -> Parsed<KeyName> {
     named("name", name)
 }
 
-/// Parses the key names of many items. Most items repeat the name before, which is then shared and not allocated again.
+/// Parses the key names of many items. Most items repeat the previous name, which is then shared and not allocated
+/// again.
 #[derive(Default)]
 pub(in crate::api) struct Names {
     last: Option<KeyName>,
@@ -103,8 +104,8 @@ fn read(read: Option<v1::ReadOptions>) -> ReadOptions {
     })
 }
 
-/// Takes the request ID out of the request, and makes an idempotency key of it and the encoded rest. The same rest
-/// always has the same encoding: known fields are written in one order.
+/// Takes the request ID out of the request, and makes an idempotency key from the ID and the encoded rest of the
+/// request. Equal requests always have the same encoding: known fields are written in a fixed order.
 fn stamp<M: Message>(req: &mut M, id: impl Fn(&mut M) -> &mut Bytes) -> Parsed<RequestStamp> {
     let id = std::mem::take(id(req));
     if id.is_empty() {

@@ -128,7 +128,7 @@ pub(in crate::api) fn mac_raw_done((mac, revision): (Vec<u8>, u64)) -> v1::MacRa
     v1::MacRawResponse { mac: mac.into(), revision }
 }
 
-/// The answers that hold one object.
+/// Defines the converters for the responses that hold one object.
 macro_rules! with_object {
     ($($done:ident $answer:ident,)+) => {$(
         pub(in crate::api) fn $done((object, revision): (ObjectRecord, u64)) -> v1::$answer {

@@ -23,7 +23,7 @@ use claviger_ledger::Status;
 use claviger_ledger::{MemberAnswer, MemberFound};
 use claviger_proto::v1;
 
-/// Longest encrypted share. Its payload has some hundred bytes.
+/// Longest encrypted share, in bytes. Its payload has a few hundred bytes.
 const SEALED_SHARE_BYTES_MAX: usize = 4_096;
 
 pub(in crate::api) fn get_seal_status(_: v1::GetSealStatusRequest) -> Parsed<()> {

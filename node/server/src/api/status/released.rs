@@ -1,4 +1,4 @@
-//! Checks that no released code or reason was removed or changed: programs decide by them what to do next.
+//! Checks that no released code or reason was removed or changed: client programs branch on them.
 
 use super::*;
 use claviger_core::error::InternalError;

@@ -6,7 +6,7 @@ use tonic_types::StatusExt;
 
 pub(super) const MANUAL: &str = include_str!("../../../../../docs/keys.md");
 
-/// The cells of the manual's table row that names this word in its first cell.
+/// The cells of the table row in `docs/keys.md` whose first cell contains `name`.
 pub(super) fn row(word: &str) -> Vec<&'static str> {
     let mut rows = MANUAL
         .lines()
@@ -16,7 +16,7 @@ pub(super) fn row(word: &str) -> Vec<&'static str> {
         .unwrap_or_else(|| panic!("docs/keys.md has no row for {word}"))
 }
 
-/// "ok", the field that a refusal names, or its reason.
+/// "ok" on success. Otherwise the field that the error names or, if it names none, its reason.
 pub(super) fn outcome<T>(answer: &Result<T, Status>) -> String {
     let Err(status) = answer else { return "ok".into() };
     let field = status.get_details_bad_request().map(|details| details.field_violations[0].field.clone());
@@ -27,7 +27,7 @@ pub(super) fn days(count: i64) -> Option<prost_types::Duration> {
     Some(prost_types::Duration { seconds: count * 86_400, nanos: 0 })
 }
 
-/// Makes a call as that caller, with these fields.
+/// Sends a request with the given fields as the given caller. Other fields have their defaults.
 macro_rules! call {
     ($node:ident.$who:ident, $client:ident.$method:ident($request:ident { $($field:ident: $value:expr),* })) => {
         $client::new($node.node.routes())
@@ -39,7 +39,7 @@ macro_rules! call {
 pub(super) use call;
 
 impl TestNode {
-    /// Here `app` has every right to every key.
+    /// Starts a node on which `app` may encrypt, decrypt, sign and verify with every key.
     pub(super) async fn with_all_rights() -> TestNode {
         TestNode::with_all_rights_and(|config| config).await
     }
@@ -129,7 +129,7 @@ fn each_algorithm_does_what_the_manual_says_also_after_a_move_to_another_cluster
         let (here, there) = (TestNode::with_all_rights().await, TestNode::with_all_rights().await);
         there.make("wrapper", Algorithm::RsaOaep4096Sha256Aes256).await;
         let wrapper = there.public("wrapper").await.unwrap();
-        // Both clusters draw the same random numbers, so the first key ids here are taken there.
+        // Both clusters draw the same random numbers, so the first key ids of `source` are already in use in `target`.
         for spare in 0..20 {
             here.create(&format!("spare-{spare}")).await;
         }

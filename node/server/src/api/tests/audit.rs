@@ -1,5 +1,5 @@
-//! The size of the audit log: callers who call far too often do not fill the disk, and old audit records are removed.
-//! The audit log still counts all of them.
+//! Tests the size of the audit log: a flood of calls does not fill the disk, and old audit records are removed. The
+//! audit log still counts every call.
 
 use super::*;
 use claviger_core::audit::{AuditLogReader, OutcomeWord};
@@ -25,14 +25,14 @@ fn audit_log(test_node: &TestNode) -> (Vec<AuditRecord>, usize) {
     (pages, length)
 }
 
-/// Number of calls by `guest` that the audit log counts, and number of audit records that this takes.
+/// Returns how many calls of `caller` the audit log counts, and in how many audit records.
 fn counted(test_node: &TestNode, guest: &Person) -> (u64, usize) {
     let (pages, _) = audit_log(test_node);
     let theirs: Vec<_> = pages.iter().filter(|page| page.caller.as_ref() == Some(&guest.identity)).collect();
     (theirs.iter().map(|page| page.count).sum(), theirs.len())
 }
 
-/// Has `guest` ask for keys that do not exist, until `end`. Returns the number of calls.
+/// Calls GetKey as `caller` for keys that do not exist, until `end`. Returns the number of calls.
 async fn reads_keys(test_node: &TestNode, guest: &Person, end: Instant) -> u64 {
     let reads = async |nth: usize| {
         let mut times = 0;
@@ -61,7 +61,7 @@ fn a_stranger_who_calls_without_end_fills_no_disk_and_delays_no_sealing() {
         let (calls, ()) = tokio::join!(reads_keys(&test_node, &stranger, end), others);
         let (told, pages) = counted(&test_node, &stranger);
         assert_eq!(told, calls, "no call is missing");
-        assert!(calls > 10_000 && pages < 3_000, "{pages} pages for {calls} calls");
+        assert!(calls > 10_000 && pages < 3_000, "{pages} records for {calls} calls");
         assert!(audit_log(&test_node).1 - before < 1_000_000, "{} bytes", audit_log(&test_node).1 - before);
 
         let begun = Instant::now();
@@ -83,7 +83,7 @@ fn calls_that_are_given_up_at_once_are_counted_and_fill_no_disk() {
         }
         runtime::sleep(Duration::from_secs(2)).await;
         let (told, pages) = counted(&test_node, &stranger);
-        assert!(told == 5_000 && pages < 1_100, "{pages} pages for {told} calls");
+        assert!(told == 5_000 && pages < 1_100, "{pages} records for {told} calls");
     });
 }
 

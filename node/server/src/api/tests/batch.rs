@@ -146,7 +146,7 @@ fn a_bad_item_fails_alone_and_each_is_in_a_page() {
             ]
         );
         let revisions: Vec<u64> = test_node.node.audit_records_from(from).iter().map(|page| page.revision).collect();
-        assert_eq!(revisions, [done.revision; 8], "one reading for all");
+        assert_eq!(revisions, [done.revision; 8], "one read view for all items");
     });
 }
 
@@ -262,8 +262,8 @@ fn a_batch_has_its_reading_before_it_takes_one_of_its_callers_places() {
         let waiting = runtime::spawn(async move { crypto.batch_encrypt(req).await });
         // Wait until the first read index is too old for an answer.
         runtime::sleep(Duration::from_millis(2_500)).await;
-        assert!(!waiting.is_finished(), "the places are taken");
-        assert!(service.ledger.confirmed_at() > before, "it has a reading all the same");
+        assert!(!waiting.is_finished(), "the caller is at its concurrency limit");
+        assert!(service.ledger.confirmed_at() > before, "the waiting batch already has a read index");
         held.pop();
         assert_eq!(sealed(&waiting.await.unwrap().unwrap().into_inner()), ["version 1"]);
         drop(ctx.close(Ok::<_, Error>(())).await);
@@ -287,7 +287,7 @@ fn a_slow_call_of_another_caller_overtakes_a_slow_batch() {
             let req = v1::GetPublicKeyRequest { name: key("absent"), ..Default::default() };
             KeysClient::new(node.node.routes()).get_public_key(node.admin.asks(req)).await.unwrap()
         };
-        // As many batches as the caller may have under way, to take every thread.
+        // Start as many batches as one caller may run at once, to occupy every thread.
         let batches = futures_util::future::select_all((0..8).map(|_| Box::pin(batch())));
         tokio::select! {
             biased;

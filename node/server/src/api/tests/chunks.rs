@@ -121,13 +121,14 @@ impl Flow {
         }
     }
 
-    /// Receives the first chunk. It comes only when more data follows it.
+    /// Sends a chunk and one more byte, and receives the first chunk. The node returns a chunk only when more data
+    /// follows it.
     async fn first_chunk(&mut self) {
         self.send(CHUNK_BYTES + 1).await;
         assert_eq!(self.hear().await, format!("{SEALED_CHUNK_BYTES} bytes"));
     }
 
-    /// Receives one more chunk. It comes only when more data follows it.
+    /// Sends one more chunk, and receives the previous one. The node returns a chunk only when more data follows it.
     async fn another(&mut self) -> String {
         self.send(CHUNK_BYTES).await;
         self.hear().await
@@ -381,7 +382,7 @@ fn what_grew_old_while_nobody_read_is_judged_anew() {
         let mut chunks = chunks_of(&test_node, stream::repeat_with(|| piece(CHUNK_BYTES))).await.ok().unwrap();
         assert!(chunks.next().await.unwrap().is_ok());
         test_node.disable("a").await;
-        assert!(chunks.next().await.unwrap().is_ok(), "it came before, and its reading is young");
+        assert!(chunks.next().await.unwrap().is_ok(), "the chunk arrived earlier, and its read index is fresh");
         runtime::sleep(Duration::from_millis(2_100)).await;
         assert_eq!(chunks.next().await.unwrap().err(), Some(Error::from(InvalidRequest::Disabled)));
     });

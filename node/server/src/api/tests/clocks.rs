@@ -1,4 +1,4 @@
-//! The clock of the only voter leaps.
+//! Tests key schedules when the clock of the only voter jumps.
 
 use super::algorithms::{call, days};
 use super::key_lifecycle::rotating;
@@ -30,7 +30,7 @@ impl SettableClock {
         runtime::sleep(lasts).await;
     }
 
-    /// Rounded, from the true time.
+    /// Days from the true time until `time`, rounded.
     fn days_until(&self, time: Option<prost_types::Timestamp>) -> i64 {
         (time.unwrap().seconds - (self.right.now().0 / 1_000) as i64 + 43_200).div_euclid(86_400)
     }
@@ -88,7 +88,7 @@ fn schedules_return_with_the_clock_though_cluster_time_cannot() {
         let (node, clock) = node_with_settable_clock().await;
         let settled = Duration::from_secs(12 * 60);
         clock.leap_to(40, Duration::ZERO).await;
-        // As a node would that started with this clock.
+        // Advance cluster time as a node would if it had started with this clock.
         node.node.ledger().move_time(clock.now(), WALK_EVERY).await.unwrap().unwrap();
         assert_eq!(node.try_create("during", rotating(days(30))).await, "ok");
         assert_eq!(clock.days_until(node.get("during").await.next_rotation_time), 70);

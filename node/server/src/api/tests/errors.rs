@@ -1,4 +1,4 @@
-//! What a refused caller is told, and what it needs to read that.
+//! Tests the messages of errors, and that reflection describes their details.
 
 use super::*;
 use tonic_reflection::pb::v1::ServerReflectionRequest;

@@ -1,11 +1,11 @@
-//! What changes leave behind in the state is removed again.
+//! Tests that the records that changes leave in the state are removed later.
 
 use super::algorithms::call;
 use super::*;
 use claviger_core::decide::REQUEST_KEPT_MS;
 use claviger_core::record::{Collection, Table, TenantTag, View};
 
-/// More than two transactions delete.
+/// More changes than two transactions can delete.
 const CHANGES: usize = 600;
 
 #[test]

@@ -6,7 +6,7 @@ use claviger_core::feature_level::FeatureLevel;
 
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// A node that takes short periods, and looks for keys that are due every ten seconds.
+/// Starts a node that accepts short periods, and looks for keys that are due every ten seconds.
 async fn hurried() -> TestNode {
     TestNode::found_with(|config| NodeConfig { period_min: Duration::from_secs(10), ..config }).await
 }
@@ -218,7 +218,7 @@ fn a_change_whose_caller_hangs_up_is_recorded_with_its_outcome() {
         let node = TestNode::found().await;
         node.create("k").await;
         let mut unanswered_rotations = 0;
-        // The caller hangs up after each number of turns of the runtime, until it is answered first.
+        // The caller hangs up after 1, 2, 3, ... turns of the runtime, until the response arrives first.
         for turns in 1.. {
             let before = node.get("k").await.primary_version;
             let hang_up = async {

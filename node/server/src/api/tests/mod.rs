@@ -63,7 +63,7 @@ impl TestNode {
         TestNode::found_in(&TestCluster::stopped(&[], false, false), adjust).await
     }
 
-    /// As node 1 of that cluster.
+    /// Starts and initializes the node as node 1 of `cluster`.
     async fn found_in(cluster: &TestCluster, adjust: impl FnOnce(NodeConfig) -> NodeConfig) -> TestNode {
         let (admin, app, mover) =
             (Person::new("service/admin"), Person::new("service/app"), Person::new("service/mover"));

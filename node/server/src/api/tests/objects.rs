@@ -1,4 +1,5 @@
-//! Destroyed objects can be restored for a while; tenants have quotas of objects, and keep their clients apart.
+//! Tests that destroyed objects can be restored for a while, that tenants have object quotas, and that their clients
+//! are isolated.
 
 use super::algorithms::{call, outcome};
 use super::*;

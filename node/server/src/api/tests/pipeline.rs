@@ -124,7 +124,7 @@ fn items_that_are_alike_share_a_page_and_others_do_not() {
         let pages = test_node.node.audit_records_from(from);
         let keys: BTreeSet<_> =
             pages.iter().map(|page| (page.resource.map(|tag| tag.tag), page.outcome.to_string())).collect();
-        assert_eq!((pages.len(), keys.len()), (4, 4), "a page for each key, since here each has its outcome");
+        assert_eq!((pages.len(), keys.len()), (4, 4), "one record per key, since each key has one outcome here");
         let mut told = test_node.pages(from);
         told.sort_unstable();
         let all = ["1 Encrypt of 1 denied", "2 Encrypt of 1 not_found", "2 Encrypt of 1 ok", "3 Encrypt of 1 ok"];
@@ -290,7 +290,7 @@ fn streams_of_one_caller_share_room_and_each_that_is_read_goes_on() {
         drop(unread);
         let before = taken.load(Ordering::Relaxed);
         assert!(answers.next().await.is_some());
-        assert!(taken.load(Ordering::Relaxed) >= before + 60, "the others have given their room back");
+        assert!(taken.load(Ordering::Relaxed) >= before + 60, "the others have released their memory");
     });
 }
 
@@ -310,12 +310,12 @@ fn a_stream_whose_answers_are_not_read_ends_with_the_reason() {
         assert!(answers.next().await.unwrap().is_ok(), "it was read slowly, and in time");
         let from = test_node.node.next_audit_record();
         runtime::sleep(almost + Duration::from_millis(2)).await;
-        assert!(!test_node.pages(from).is_empty(), "its items were let go");
+        assert!(!test_node.pages(from).is_empty(), "its items were dropped");
         let why = answers.next().await.unwrap().err().unwrap();
         let told = "there are too many unread answers on this stream: read them while you send, within 30 seconds";
         assert!(why.to_string().ends_with(told), "{why}");
         assert!(answers.next().await.is_none());
-        assert_eq!(resting.ask(2, item()).await, "2 encrypted with 1", "one without items may rest");
+        assert_eq!(resting.ask(2, item()).await, "2 encrypted with 1", "a stream without items may stay idle");
     });
 }
 
@@ -329,7 +329,7 @@ fn answers_that_were_made_and_not_sent_count_as_unread_while_others_are_made() {
             assert!(answer.unwrap().is_ok());
         }
         runtime::sleep(Duration::from_millis(ANSWERS_UNREAD_MS_MAX + 1)).await;
-        assert!(answers.next().await.unwrap().is_err(), "its items were let go");
+        assert!(answers.next().await.unwrap().is_err(), "its items were dropped");
     });
 }
 
@@ -372,6 +372,6 @@ fn items_of_a_stream_that_is_gone_have_pages() {
         drop(answers);
         let done = vec![format!("{ITEMS_TOGETHER} Encrypt of 1 ok")];
         let late = vec!["1 Encrypt of 1 deadline".to_owned(); PIPELINE_ITEMS_MAX - ITEMS_TOGETHER];
-        assert_eq!(test_node.pages(from), [done, late].concat(), "those too whose turn never came");
+        assert_eq!(test_node.pages(from), [done, late].concat(), "unprocessed items are audited too");
     });
 }

@@ -13,7 +13,7 @@ impl TestNode {
             let mut answer = AuditClient::new(self.node.routes()).tail_audit(guest.asks(req)).await?.into_inner();
             let mut searched = None;
             while let Some(message) = answer.message().await? {
-                assert!(searched.is_none(), "how far it came is the last message");
+                assert!(searched.is_none(), "the search progress is the last message");
                 records.extend(message.page);
                 searched = message.searched;
             }

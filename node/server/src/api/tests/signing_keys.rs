@@ -6,7 +6,7 @@ use claviger_core::algorithm::Algorithm;
 use claviger_core::feature_level::FeatureLevel;
 
 impl TestNode {
-    /// The version that has signed, or the reason why none has.
+    /// Signs with `version` and verifies the signature. Returns the version that signed, or the reason of the error.
     async fn signs_with(&self, version: u32) -> String {
         let data = Some(bytes::Bytes::from_static(b"text"));
         let signed = call!(

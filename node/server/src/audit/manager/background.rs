@@ -40,7 +40,8 @@ async fn sync_log(service: Weak<Service>) {
     }
 }
 
-/// Writes what waits: merged records, records for which the disk had no room, and the whole file if it was removed.
+/// Once a second: writes the rate-limited records, retries the records that the disk refused, and restores the current
+/// file if it was removed.
 async fn maintain_log(service: Weak<Service>) {
     let mut told = None;
     loop {
@@ -73,7 +74,7 @@ async fn maintain_log(service: Weak<Service>) {
     }
 }
 
-/// Signs the first record after a pause at once, so that a young log can be verified, and later ones together.
+/// Signs the first record after a pause at once, so that a new log can be verified. Signs later records in batches.
 async fn sign_log(audit: Weak<AuditManager>) {
     let Some(mut newest) = audit.upgrade().map(|audit| audit.service.audit_log.follow()) else { return };
     loop {
@@ -85,11 +86,11 @@ async fn sign_log(audit: Weak<AuditManager>) {
             tracing::debug!(%why, "the audit head waits");
         }
         drop(running);
-        // A sealed node signs nothing, and its opening writes a record.
+        // A sealed node signs nothing, so it need not sleep: opening it writes a record, which wakes this task.
         if is_open {
             runtime::sleep(HEAD_EVERY).await;
         }
-        // Calls that ended meanwhile may have left their records in the ledger.
+        // Calls that ended meanwhile may have left their intents in the ledger.
         let is_left = is_open && audit.upgrade().is_some_and(|audit| !audit.service.audit_log.closed.lock().is_empty());
         if signed.is_ok() && !is_left && newest.changed().await.is_err() {
             return;

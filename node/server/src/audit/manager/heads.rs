@@ -1,4 +1,6 @@
-//! Signs the audit log into the ledger, and closes the records that a crash left open.
+//! Signs heads of the audit log and stores them in the ledger, and resolves the intents that a crash left without an
+//! outcome. An intent is an audit record that is stored in the ledger with its transaction, before the outcome is
+//! known.
 
 use super::AuditManager;
 use claviger_core::audit::{AuditRecord, OutcomeWord, SignedHead};
@@ -12,9 +14,9 @@ use claviger_env::{entropy, runtime};
 use claviger_ledger::LedgerView;
 use std::collections::{BTreeSet, VecDeque};
 
-/// Most closed records that wait for a signed head.
+/// Most resolved intents that wait for a signed head.
 const CLOSED_KEPT_MAX: usize = 65_536;
-/// Stored records that are read at once when the node opens.
+/// Intents that are read from the ledger at once when the node opens.
 const RECORDS_AT_ONCE: usize = 256;
 
 /// An audit record that was stored with a transaction, and whose outcome is now in the audit log.
@@ -34,7 +36,7 @@ impl Closed {
     }
 }
 
-/// Closed records that wait until a signed head covers their outcomes. Then they are removed from the ledger.
+/// Resolved intents that wait until a signed head covers their outcomes. Then they are removed from the ledger.
 #[derive(Default)]
 pub(crate) struct ClosedRecords {
     records: VecDeque<Closed>,
@@ -43,7 +45,8 @@ pub(crate) struct ClosedRecords {
 }
 
 impl ClosedRecords {
-    /// Adds one. Above the limit the oldest is dropped here, and stays in the ledger until the node opens again.
+    /// Adds an intent. Above the limit the oldest is dropped from this queue, and stays in the ledger until the node
+    /// opens again.
     pub(crate) fn add(&mut self, page: Closed) {
         if self.records.len() == CLOSED_KEPT_MAX {
             self.records.pop_front();
@@ -84,11 +87,11 @@ impl AuditManager {
         Ok(())
     }
 
-    /// Signs the audit log and stores its head in the ledger while the node is open. Removes from the ledger the stored records whose
-    /// outcomes the head covers.
+    /// Signs the audit log and stores its head in the ledger while the node is open. Removes from the ledger the
+    /// intents whose outcomes the head covers.
     pub(crate) async fn sign_head(&self) -> Result<(), Error> {
         let log = &self.service.audit_log;
-        // Only these: the head does not cover calls that end during the sync.
+        // Counts the resolved intents now: the head does not cover calls that end during the sync.
         let mut covered = log.closed.lock().records.len();
         if !self.service.seal.is_open() || (log.unsigned() == 0 && covered == 0) {
             return Ok(());
@@ -124,8 +127,8 @@ impl AuditManager {
         self.service.bookkeeping(txn).await
     }
 
-    /// Closes records that a crash left open: this node stored them with accepted transactions, but their outcomes are not in its audit
-    /// log. Runs when the node opens.
+    /// Resolves the intents that a crash left behind: this node stored them with accepted transactions, but their
+    /// outcomes are not in its audit log. Runs when the node opens.
     pub(crate) async fn close_left_open(&self) -> Result<(), Error> {
         let held = self.service.audit_log.intents();
         let mut after = None;

@@ -14,10 +14,10 @@ pub use tail::Tail;
 use crate::service::{CallerLimit, Service};
 use std::sync::Arc;
 
-/// Looks after the audit log of one node. [`Service`] only appends to it.
+/// Maintains the audit log of one node. [`Service`] only appends to it.
 pub struct AuditManager {
     pub(crate) service: Arc<Service>,
-    /// Searches, until their answers are sent.
+    /// Limits each caller's searches. A search counts until its response is sent.
     searches: CallerLimit,
 }
 

@@ -10,9 +10,10 @@ use claviger_core::time::UnixMs;
 use claviger_env::runtime;
 use std::time::Duration;
 
-/// Longest time that one file is written to if old files are removed. Records may be kept that much longer.
+/// Longest time that one file is written to when retention is configured. Records may be kept that much longer.
 const FILE_SPAN_MAX: Duration = Duration::from_secs(86_400);
-/// Longest wait until a head in the ledger covers the record. After that, the removal is tried again later.
+/// Longest wait until a head in the ledger covers the record of the removal. After that, the removal is tried again
+/// later.
 const COVERED_WITHIN: Duration = Duration::from_secs(60);
 
 impl AuditManager {
@@ -21,7 +22,7 @@ impl AuditManager {
     pub(crate) async fn remove_old_records(&self) -> Result<Option<u64>, Error> {
         let Some(kept) = self.service.config.audit_kept else { return Ok(None) };
         let key = &self.service.config.identity;
-        // By the slower of this node's clock and cluster time, so that a wrong clock cannot remove young records.
+        // Uses the earlier of this node's clock and cluster time, so that a wrong clock cannot remove recent records.
         let now = self.service.clock_watch.read().earlier().min(self.service.ledger.view().revision().cluster_time);
         let before = |age: Duration| UnixMs(now.0.saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX)));
         let failed = |why| {

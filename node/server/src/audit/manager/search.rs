@@ -28,13 +28,13 @@ pub enum TailRequest {
     Search(Box<SearchRequest>),
 }
 
-/// A search by names.
+/// A search of the audit log by names, not by tags.
 pub struct SearchRequest {
-    /// What each record must match. The tags are added here.
+    /// The conditions that each record must match. The search fills in the tags from `subjects`.
     pub filter: RecordFilter,
     /// Each record must be about one of these texts, if there are any.
     pub about: Vec<String>,
-    /// Where the previous answer ended.
+    /// Where the previous page of results ended.
     pub place: Option<SearchPlace>,
 }
 
@@ -91,7 +91,7 @@ impl AuditManager {
         Ok(Tail { pages, next: 0, follow: None, reader: ctx.caller()?.clone(), searched, _place: Some(place) })
     }
 
-    /// Waits until the caller has few search answers left to read.
+    /// Waits until the caller is below its limit of unsent search responses.
     async fn search_place(&self, ctx: &RequestContext) -> Result<Admitted, Error> {
         let entering = self.searches.enter(*ctx.caller()?.key_hash());
         Ok(runtime::timeout(self.service.config.request_wait, entering)
@@ -99,7 +99,7 @@ impl AuditManager {
             .map_err(|_| UnavailableReason::Overloaded)??)
     }
 
-    /// The tags of these texts, by every audit key.
+    /// The tags of these texts under every audit key.
     fn tags_of(&self, texts: &[String]) -> Result<BTreeSet<ResourceTag>, Error> {
         let opened = self.service.seal.opened()?;
         let keys: BTreeSet<u32> = opened.keyring.audit_keys().collect();
@@ -164,7 +164,7 @@ fn named(records: Vec<Arc<AuditRecord>>, names: &TagNames) -> Vec<NamedRecord> {
     records.into_iter().map(with_names).collect()
 }
 
-/// The tags of a text by each of these audit keys.
+/// The tags of a text under each of these audit keys.
 fn tags<'a>(keyring: &'a Keyring, keys: &'a BTreeSet<u32>, text: &'a str) -> impl Iterator<Item = ResourceTag> + 'a {
     let tag = |key: &u32| Some(ResourceTag { key: *key, tag: keyring.audit_tag_by(*key, text.as_bytes())? });
     keys.iter().filter_map(tag)
@@ -179,7 +179,7 @@ struct Unnamed {
     rights: bool,
     /// True if some tags may stand for versions of keys.
     versions: bool,
-    /// True if some tags may stand for what an update has set.
+    /// True if some tags may stand for settings that an update changed.
     settings: bool,
     /// Tenants whose rights to all keys were tried already.
     tenants: BTreeSet<String>,

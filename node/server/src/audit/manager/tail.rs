@@ -1,4 +1,4 @@
-//! Serves readers of the end of the audit log.
+//! Serves readers that tail the audit log.
 
 use super::{AuditManager, NamedRecord, Searched, TailRequest};
 use crate::audit::RECORDS_KEPT;
@@ -18,16 +18,17 @@ pub struct Tail {
     pub next: u64,
     /// Yields the number of the newest record, if the reader follows the log.
     pub follow: Option<watch::Receiver<u64>>,
-    /// Authorised again for every new record.
+    /// The caller. It is authorized again for every new record.
     pub reader: Caller,
     /// How far a search has come.
     pub searched: Option<Searched>,
-    /// The place in the search limit, held until this answer is sent.
+    /// Counts towards the caller's limit of searches until this response is sent.
     pub(crate) _place: Option<Admitted>,
 }
 
 impl AuditManager {
-    /// The newest records of this node's audit log, optionally with a way to follow it, or the results of a search.
+    /// The newest records of this node's audit log, optionally with a subscription to new ones, or the results of a
+    /// search.
     pub async fn tail_audit(&self, ctx: &RequestContext, req: TailRequest) -> Result<Tail, Error> {
         let (last, follow) = match req {
             TailRequest::Last { last, follow } => (last, follow),

@@ -1,4 +1,5 @@
-//! Decides when the arrived items of a stream are read: once most of the items that are likely to come are there.
+//! Decides when the items that have arrived on a pipeline begin their read index round: once most of the expected items
+//! are there.
 
 use claviger_env::runtime::{self, Instant, Sleep};
 use futures_util::FutureExt;
@@ -8,26 +9,27 @@ use std::time::Duration;
 
 /// Longest time that items wait for others.
 const WAIT: Duration = Duration::from_millis(1);
-/// Items wait while they are fewer than a quarter of those that were read together before.
+/// Items wait while they are fewer than a quarter of the previous batch.
 const FEW: usize = 4;
-/// Items wait only if the previous ones were read this recently; later items come alone.
+/// Items wait only if the previous batch began this recently. Later items are assumed to come alone.
 const JUST_NOW: Duration = Duration::from_millis(5);
 
-/// What a stream knows about the arrival of its items.
+/// Delays the first items of a burst, so that they share a read index round with the rest.
 ///
-/// A caller with many items under way sends a new one for each answer. Answers are sent together, and so are the new items, except the
-/// first: the caller's transport sends it while the others are being made. Read alone, it would need a read index round of its own, which
-/// costs as much as one for all the others, and the item after it would too.
+/// A caller with many items under way sends a new one for each answer. Answers are sent together, and so are the new
+/// items, except the first: the caller's transport sends it while the caller still builds the others. On its own, that
+/// item would need a read index round, which costs as much as one round for all the others, and so would the item after
+/// it.
 #[derive(Default)]
 pub(super) struct Gather {
-    /// How many items were read together last, and when.
+    /// The size of the previous batch, and when it began.
     before: Option<(usize, Instant)>,
     wait: Option<Pin<Box<Sleep>>>,
 }
 
 impl Gather {
-    /// True if the items are read now. If false, ask again when more have arrived or the wait is over. `more`: true if more items are
-    /// accepted at all.
+    /// True if the items should begin their read index round now. If false, call again when more have arrived or the
+    /// wait is over. `accepts_more`: true if the pipeline accepts more items at all.
     pub fn is_over(&mut self, come: usize, more: bool, cx: &mut Context<'_>) -> bool {
         if more && self.are_few(come) && self.wait(cx).is_pending() {
             return false;
@@ -36,7 +38,7 @@ impl Gather {
         true
     }
 
-    /// Once the items wait, the waiting time does not count against [`JUST_NOW`].
+    /// Once the items wait, the waiting time does not count against [`PREVIOUS_BATCH_AGE_MAX`].
     fn are_few(&self, come: usize) -> bool {
         let recent = |at: Instant| self.wait.is_some() || runtime::now() - at < JUST_NOW;
         self.before.is_some_and(|(before, at)| come * FEW < before && recent(at))
@@ -60,12 +62,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_first_of_many_waits_for_the_others() {
         let mut gather = Gather::default();
-        assert!(over(&mut gather, 64, true), "nothing is known yet");
+        assert!(over(&mut gather, 64, true), "there is no previous batch yet");
         assert!(!over(&mut gather, 1, true) && !over(&mut gather, 15, true));
-        assert!(over(&mut gather, 16, true), "those are many enough");
-        assert!(!over(&mut gather, 3, true), "of sixteen");
-        assert!(over(&mut gather, 3, false), "no others are taken");
-        assert!(over(&mut gather, 1, true), "of three that is no small part");
+        assert!(over(&mut gather, 16, true), "16 are a quarter of 64");
+        assert!(!over(&mut gather, 3, true), "3 are less than a quarter of 16");
+        assert!(over(&mut gather, 3, false), "no more items are accepted");
+        assert!(over(&mut gather, 1, true), "1 is more than a quarter of 3");
     }
 
     #[tokio::test(start_paused = true)]
@@ -73,7 +75,7 @@ mod tests {
         let mut gather = Gather::default();
         assert!(over(&mut gather, 64, true) && !over(&mut gather, 1, true));
         advance(WAIT / 2).await;
-        assert!(!over(&mut gather, 2, true), "others that come do not put it off");
+        assert!(!over(&mut gather, 2, true), "new items do not restart the wait");
         advance(WAIT).await;
         assert!(over(&mut gather, 2, true));
         assert!(over(&mut gather, 1, true), "and the next one does not wait");

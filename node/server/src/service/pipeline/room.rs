@@ -10,10 +10,10 @@ pub const PIPELINE_BYTES_MAX: usize = 4 << 20;
 /// Bytes that all streams of one caller may hold in the node. At this size, each stream accepts one item at a time, so a stream whose
 /// answers are read continues, whatever the others hold.
 pub const PIPELINES_OF_CALLER_BYTES_MAX: usize = 32 << 20;
-/// About what the node holds for an item beside its texts, in bytes.
+/// The approximate memory that an item takes beside its payload, in bytes.
 const ITEM_BYTES: usize = 1 << 10;
 
-/// The items of one stream that the node holds.
+/// Counts the items and bytes that one pipeline holds in the node.
 pub(super) struct Room {
     items: usize,
     bytes: usize,

@@ -80,7 +80,7 @@ fn shares_that_stay_count_no_more_when_the_cluster_was_opened_elsewhere() {
     });
 }
 
-/// Even if only some of the shares came before the seal.
+/// This holds even if only some of the shares were offered before the seal.
 #[test]
 fn who_is_sealed_by_hand_is_not_opened_with_shares_that_had_come_by_then() {
     simulate(async {

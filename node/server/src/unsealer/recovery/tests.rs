@@ -63,7 +63,7 @@ impl TestCluster {
         node.unsealer().get_recovery(&ctx, ()).await
     }
 
-    /// A custodian signs the grant that the node has requested.
+    /// A custodian signs the mandate that the node has requested.
     async fn consents(&self, n: u64, custodian: usize, recovery: &Recovery) -> Result<Recovery, Error> {
         let (node, who, share) = (self.node(n), &self.custodians[custodian], &self.shares[custodian]);
         let mandate = recovery.gathering.mandate();
@@ -72,12 +72,12 @@ impl TestCluster {
         node.unsealer().consent_to_recovery(&ctx, req).await
     }
 
-    /// Node 1 gets its recovery grant and restarts.
+    /// Node 1 gets its mandate and restarts.
     async fn recovery_grant(&self) -> Arc<Node> {
         self.is_let_go_on(1).await
     }
 
-    /// Node `n` gets its recovery grant and restarts.
+    /// Node `n` gets its mandate and restarts.
     async fn is_let_go_on(&self, n: u64) -> Arc<Node> {
         self.cut(&[n]);
         let recovery = self.begins(n).await.unwrap();

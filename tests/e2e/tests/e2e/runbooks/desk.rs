@@ -1,5 +1,5 @@
-//! Runs the blocks of a runbook, each as the person who is named behind its language. If that ends with `says yes`, the person sits at a
-//! terminal, and answers the question that is asked.
+//! Runs the code blocks of a runbook, each as the person named after the block's language. If that name ends with `says
+//! yes`, the block runs at a terminal, and the prompt is answered with yes.
 
 use claviger_harness::cluster::{Cluster, SETTLED_WITHIN};
 use claviger_harness::hsm::Token;
@@ -12,19 +12,19 @@ use std::net::SocketAddrV4;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-/// Longest that a block may take, as `timeout` is told: one that waits for ever is to say what for.
+/// Longest that a block may take, as an argument of `timeout`. A block that hangs then fails and shows its output.
 const BLOCK_SECONDS: &str = "150";
 
-/// The feature level from which on several nodes can go on together.
+/// The first feature level at which a mandate can name several nodes.
 const MANDATE_WITH_OTHERS: u32 = 3;
 
-/// Some code, and who runs it.
+/// A code block of a runbook, and the person who runs it.
 pub struct Block {
     pub who: String,
     pub code: String,
 }
 
-/// The blocks of a runbook. Other languages than `sh` are for reading.
+/// Reads the code blocks of a runbook. Only `sh` blocks are run.
 fn blocks(name: &str) -> Vec<Block> {
     let path = format!("{}/../../deploy/runbooks/{name}.md", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).unwrap();
@@ -37,18 +37,19 @@ fn blocks(name: &str) -> Vec<Block> {
             let code: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
             blocks.push(Block { who: who.into(), code: code.join("\n") });
         } else {
-            assert_ne!(line, "```sh", "{name}: a block that nobody runs");
+            assert_ne!(line, "```sh", "{name}: a block does not name the person who runs it");
         }
     }
     assert!(!blocks.is_empty(), "{name} has no code");
     blocks
 }
 
-/// Where a runbook is followed: a cluster, and a folder with the files that people have at hand.
+/// The environment in which runbooks run: a cluster, shell variables, and a folder with the files that people have at
+/// hand.
 pub struct Desk {
     pub cluster: Cluster,
     variables: Vec<(&'static str, String)>,
-    /// What the configuration of a new host names beside itself.
+    /// The other nodes that a new host's configuration names.
     pub peers: Vec<(u64, SocketAddrV4)>,
 }
 
@@ -84,14 +85,14 @@ impl Desk {
             Some(("custodian", name)) => custodian(name),
             _ => None,
         };
-        let credentials = credentials.unwrap_or_else(|| panic!("nobody is called {who}"));
+        let credentials = credentials.unwrap_or_else(|| panic!("unknown person in a runbook: {who}"));
         let programs = binary("claviger").unwrap();
         let path = format!("{}:{}", programs.parent().unwrap().display(), std::env::var("PATH").unwrap());
         let tool = as_caller(&cluster.tool(&cluster.operator), credentials).with("PATH", path);
         self.variables.iter().fold(tool, |tool, (name, value)| tool.with(name, value))
     }
 
-    /// Follows a runbook from its beginning to its end, and another one where it says so.
+    /// Runs a runbook from start to end, including any runbook that it refers to.
     pub async fn follow(&mut self, name: &str) {
         for block in blocks(name) {
             match &block.who[..] {
@@ -119,7 +120,8 @@ impl Desk {
         }
     }
 
-    /// The hosts of a test read the authority's own files, so nothing is copied.
+    /// Runs the block, and makes all nodes reload their certificates. Test nodes read the authority's own files, so
+    /// nothing is copied.
     async fn changes_certificate_files(&self, name: &str, block: &Block) {
         self.run(name, block);
         for node in &self.cluster.nodes {
@@ -127,7 +129,7 @@ impl Desk {
         }
     }
 
-    /// A snapshot opens with the shares of its own time: whoever has kept them has them at hand again.
+    /// Puts the original share files back, because a snapshot opens only with the shares from its own time.
     pub fn takes_up_the_old_shares(&self) {
         for custodian in &self.cluster.custodians {
             let here = |end: &str| self.cluster.folder.join(format!("{}.{end}", custodian.name));
@@ -136,19 +138,19 @@ impl Desk {
         }
     }
 
-    /// Waits until also those are open that whoever hosted the ceremony did not reach at once.
+    /// Waits until all running nodes are open, including those that the ceremony's host did not reach at once.
     pub async fn all_are_open(&self) {
         let running: Vec<u64> = self.cluster.nodes.iter().map(Node::id).collect();
         let open = |nodes: &[NodeStatus]| running.iter().all(|id| is(nodes, *id, SealState::Open));
         self.cluster.settled("every node is open", open).await.unwrap();
     }
 
-    /// The address of the node that goes on.
+    /// The address of the node that is being recovered.
     pub fn survivor(&self) -> String {
         self.variables.iter().find(|(name, _)| *name == "SURVIVOR").unwrap().1.clone()
     }
 
-    /// What the operator says to each custodian.
+    /// Sets `$MANDATE` to the digest that the operator reads out to each custodian.
     pub fn reads_out_the_mandate(&mut self, rehearsal: bool) {
         let (survivor, stay) = (self.survivor(), self.variables.iter().find(|(name, _)| *name == "STAY"));
         let mut asked = vec!["operator", "recover", "--addr", &survivor, "--output", "json"];
@@ -160,7 +162,8 @@ impl Desk {
         self.variables.push(("MANDATE", digest));
     }
 
-    /// What the administrator says to each custodian: the number of the call that waits for them.
+    /// Sets `$REQUEST` to the id of the call that waits for approval, which the administrator reads out to each
+    /// custodian.
     pub fn reads_out_the_request(&mut self) {
         let shown = self.tool("administrator").must(&["approval", "list", "--output", "json"]).unwrap().json().unwrap();
         let number = shown["requests"][0]["request"].as_str().unwrap().to_owned();
@@ -168,7 +171,7 @@ impl Desk {
         self.variables.push(("REQUEST", number));
     }
 
-    /// What the administrator says to each custodian: the digest of the new shares.
+    /// Sets `$RESHARING` to the digest of the new shares, which the administrator reads out to each custodian.
     pub fn reads_out_the_new_shares(&mut self) {
         let shown = self.tool("administrator").run(&["operator", "resharing", "--output", "json"]);
         let digest = shown.unwrap().json().unwrap()["resharing"]["digest"].as_str().unwrap().to_owned();
@@ -212,13 +215,13 @@ impl Desk {
         assert!(succeeded, "{name}, {}: {}\n{}\n{}", block.who, block.code, end(&said), self.logs());
     }
 
-    /// What every node said last.
+    /// The last lines of every node's log.
     pub fn logs(&self) -> String {
         let log = |node: &Node| format!("node {}:\n{}\n", node.id(), end(&node.log().unwrap_or_default()));
         self.cluster.nodes.iter().map(log).collect()
     }
 
-    /// The new host, with nothing but its configuration and the ticket that was brought there.
+    /// Starts a new node that has only its configuration and its join ticket.
     pub async fn start_host(&mut self, code: &str) {
         let id = self.variables.iter().find(|(name, _)| *name == "NEW").unwrap().1.parse().unwrap();
         let (tool, ticket) = (self.tool("host"), self.cluster.folder.join(format!("node{id}.ticket")));
@@ -231,18 +234,18 @@ impl Desk {
         self.cluster.start_by(id, code, &tool).await.unwrap();
     }
 
-    /// The node that goes on has ended by itself, and is started again.
+    /// Waits until the surviving node has exited by itself, and starts it again.
     pub async fn start_again(&mut self, code: &str) {
         let (tool, survivor) = (self.tool("host"), self.survivor());
         let node = self.cluster.nodes.iter_mut().find(|node| node.address().to_string() == survivor).unwrap();
         let (status, said) = node.wait_end(SETTLED_WITHIN).unwrap();
         assert!(said.contains("the custodians have given their mandate"), "{said}");
-        assert_eq!(status, 3, "the supervisor leaves it to people when it is started again");
+        assert_eq!(status, 3, "an operator must restart it, not its supervisor");
         let id = node.id();
         self.cluster.start_by(id, code, &tool).await.unwrap();
     }
 
-    /// On every host: a token, what the runbook says, and a restart, after which custodians open all nodes once more.
+    /// Gives each node a token, runs `code` on its host, and restarts it. Custodians then open all nodes.
     pub async fn gives_each_node_an_hsm(&mut self, code: &str) {
         let tool = self.tool("host");
         for node in &mut self.cluster.nodes {
@@ -258,13 +261,13 @@ impl Desk {
         self.cluster.open().await.unwrap();
     }
 
-    /// Of two that have ended, the one that is kept.
+    /// Of two conflicting survivors that have exited, starts the one that is kept.
     pub async fn start_kept(&mut self, code: &str) {
         let (tool, id) = (self.tool("host"), self.cluster.nodes[0].id());
         self.cluster.start_by(id, code, &tool).await.unwrap();
     }
 
-    /// The last node, stopped and started at other addresses, which its own configuration alone knows.
+    /// Restarts the last node at new addresses, which only its own configuration names.
     pub async fn start_moved(&mut self, code: &str) {
         let (tool, there) = (self.tool("host"), Addresses::free().unwrap());
         let node = self.cluster.nodes.last_mut().unwrap();
@@ -280,7 +283,7 @@ impl Desk {
         self.cluster.start_by(id, code, &tool).await.unwrap();
     }
 
-    /// A node starts on an old copy of its disk, and ends.
+    /// Starts a node on an old copy of its disk, and asserts that it exits.
     pub async fn puts_an_old_disk_back(&mut self, id: u64) {
         let node = self.cluster.node_mut(id).unwrap();
         node.kill().unwrap();
@@ -298,7 +301,7 @@ impl Desk {
         assert!(status == 3 && said.contains("this disk went back in time"), "{status}: {said}");
     }
 
-    /// All but one are lost; that one goes on alone, as its runbook says.
+    /// Recovers node `id` alone, by the runbook `quorum-lost`. Also returns the other nodes.
     pub async fn goes_on_alone(self, id: u64) -> (Desk, Vec<Node>) {
         let mut desk = self;
         let (left, lost) = desk.cluster.nodes.drain(..).partition(|node| node.id() == id);
@@ -309,7 +312,8 @@ impl Desk {
         (desk, lost)
     }
 
-    /// Whether every member is open and has applied the same, and the cluster has the newest feature level.
+    /// Whether all members are open and have applied the same index, and the feature level allows a mandate for several
+    /// nodes.
     pub async fn is_followed(&self) -> bool {
         let status = self.cluster.status().await.unwrap();
         let furthest = status.nodes.iter().map(|node| node.applied_index).max();
@@ -322,7 +326,7 @@ impl Desk {
     }
 }
 
-/// One word for a shell.
+/// Quotes `text` as one shell word.
 fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
@@ -333,7 +337,7 @@ fn end(text: &str) -> String {
     lines[lines.len().saturating_sub(40)..].join("\n")
 }
 
-/// The lineage as people read it.
+/// The lineage in hexadecimal.
 pub async fn lineage(cluster: &Cluster) -> String {
     hex::encode(cluster.status().await.unwrap().lineage)
 }

@@ -1,10 +1,10 @@
-//! `clavigerd run` with an empty call and an empty stream beside its own services: what encryption is measured against.
-//! Nobody may run it for anything but `make bench`.
+//! `clavigerd run` with an empty call and an empty stream beside its own services: the baseline that encryption is
+//! measured against. Only for `make bench`.
 
 use clavigerd::Hooks;
 use std::process::ExitCode;
 
-/// As the daemon has it.
+/// The same allocator as the daemon's.
 #[global_allocator]
 static ALLOCATOR: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
 

@@ -1,5 +1,5 @@
-//! The disk that lies: a batch is acknowledged and can be read at once, and reaches the true disk a little later, as with
-//! "sync every now and then", which databases offer as an option. Append-only files are left as they are.
+//! A disk that acknowledges a batch before it is durable. The batch is readable at once and reaches the real disk a
+//! little later, like the periodic sync option of many databases. Append-only files are not affected.
 
 use bytes::Bytes;
 use claviger_env::disk::{AppendFile, Batch, BoxFuture, Change, Disk, DiskFailed, Pair, Reading, Space};
@@ -10,13 +10,13 @@ use std::time::Duration;
 /// How long a batch that was acknowledged may wait for its sync.
 const SYNC_EVERY: Duration = Duration::from_millis(50);
 
-/// The node's disk, and what is acknowledged but not on it.
+/// The node's real disk, and the acknowledged writes that have not reached it.
 pub struct Hasty {
     inner: Arc<dyn Disk>,
     owed: Arc<Mutex<Owed>>,
 }
 
-/// What the true disk is still owed.
+/// Acknowledged writes that have not reached the real disk.
 #[derive(Default)]
 struct Owed {
     batches: Vec<Batch>,
@@ -28,7 +28,7 @@ struct Owed {
 type Changes = BTreeMap<(Space, Bytes), (u64, Option<Bytes>)>;
 
 impl Hasty {
-    /// Puts itself over a disk. Called inside the node's runtime.
+    /// Wraps a disk. Must be called inside the node's runtime.
     pub fn over(inner: Arc<dyn Disk>) -> Arc<dyn Disk> {
         let owed = Arc::new(Mutex::new(Owed::default()));
         tokio::spawn(pay(inner.clone(), owed.clone()));
@@ -57,7 +57,7 @@ impl Hasty {
     }
 }
 
-/// Writes what is owed, again and again. A failure ends the process by the true disk's own hook.
+/// Writes the pending batches periodically. If a write fails, the real disk's own hook ends the process.
 async fn pay(inner: Arc<dyn Disk>, owed: Arc<Mutex<Owed>>) {
     loop {
         tokio::time::sleep(SYNC_EVERY).await;
@@ -110,7 +110,7 @@ impl Disk for Hasty {
     }
 }
 
-/// One moment of both.
+/// A point-in-time view of the real disk and the pending changes.
 struct View {
     inner: Arc<dyn Reading>,
     changes: Changes,
@@ -133,7 +133,7 @@ fn value(inner: &dyn Reading, changes: &Changes, space: Space, key: &[u8]) -> Re
     }
 }
 
-/// What `inner` has, changed. As many more pairs are read as changes may take away.
+/// Scans `inner` with `changes` applied. Reads one extra pair per change, because each change may delete one.
 fn merged(
     inner: &dyn Reading,
     changes: &Changes,
@@ -156,7 +156,7 @@ fn merged(
     Ok(pairs.into_iter().take(limit).collect())
 }
 
-/// What the lock guards is whole after every step.
+/// Ignores poisoning: the guarded data is consistent after every step.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -66,7 +66,7 @@ fn finished(cluster: &mut TestCluster, next: &Root) -> Option<Txn> {
 
 /// Finishes the resharing, and returns the key that unlocks the new slot.
 pub(crate) fn swaps(cluster: &mut TestCluster, reshared: Reshared, next: &Root) -> SlotKek {
-    let txn = finished(cluster, next).expect("nobody is waited for");
+    let txn = finished(cluster, next).expect("no signature is missing");
     assert!(cluster.chain().with(&txn).is_some(), "the state machine takes it");
     cluster.apply(&txn).unwrap();
     let sealed = cluster.records.record(&RecordKey::only(Table::Keyring)).unwrap().value;
@@ -88,12 +88,12 @@ fn new_shares_take_the_place_of_the_old_ones_when_everybody_has_said_so() {
     for who in [0, 1, 4] {
         agrees(&mut cluster, &digest, who).unwrap();
     }
-    assert!(finished(&mut cluster, &root(2)).is_none(), "one has not proven theirs");
+    assert!(finished(&mut cluster, &root(2)).is_none(), "one new share is not verified");
     let underway = proves(&mut cluster, &digest, &reshared.shares[0]);
     let agreed = underway.agreed();
     assert_eq!((underway.holders().missing.len(), agreed.signed.len(), agreed.missing.len()), (0, 3, 2));
     let last = (&underway.resharing().next.holders[0].keys.identity, cluster.txn_ctx().date());
-    assert_eq!(underway.holders().signed.last(), Some(&last), "in the order that they came");
+    assert_eq!(underway.holders().signed.last(), Some(&last), "in the order of arrival");
     let new = swaps(&mut cluster, reshared, &root(2));
     let head = cluster.chain().head().unwrap().header.clone();
     assert_eq!((head.root, head.generation), (2, before.generation));
@@ -110,7 +110,7 @@ fn new_shares_take_the_place_of_the_old_ones_when_everybody_has_said_so() {
     let rotated =
         rotate_root(&cluster.txn_ctx(), cluster.permit(Cluster), &next, TxnMetadata::default(), &mut luck).unwrap();
     cluster.apply(&rotated.txn).unwrap();
-    assert!(cluster.chain().head().unwrap().header.resharing.is_none(), "a link speaks of what it changes itself");
+    assert!(cluster.chain().head().unwrap().header.resharing.is_none(), "a config names only its own resharing");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn other_custodians_come_and_go() {
     assert!(slots(&cluster.records).unwrap()[0].unlock(&slot_kek, &cluster.lineage, &head.root_commitment).is_some());
     let holds = |name: &str| cluster.records.record(&RoleBinding::key(&custodian(name))).is_some();
     assert_eq!(["alice", "frank", "grace"].map(holds), [true; 3]);
-    assert_eq!(CUSTODIANS[1..].iter().filter(|name| holds(name)).count(), 0, "who holds no share is no custodian");
+    assert_eq!(CUSTODIANS[1..].iter().filter(|name| holds(name)).count(), 0, "former holders lose the role");
 }
 
 #[test]
@@ -169,8 +169,8 @@ fn nobody_agrees_for_another_or_to_something_else() {
     let place = RecordKey::only(Table::Resharing);
     let before = cluster.records.version(&place);
     let again = brings(&mut cluster, &alice, &digest, [Some(new), Some(old)]).unwrap();
-    assert_eq!((again.proven.len(), again.signed.consents.len()), (1, 1), "said twice, counted once");
-    assert_eq!(cluster.records.version(&place), before, "who repeats it keeps the others' words from nothing");
+    assert_eq!((again.proven.len(), again.signed.consents.len()), (1, 1), "sent twice, counted once");
+    assert_eq!(cluster.records.version(&place), before, "a repeated signature does not rewrite the record");
 }
 
 /// An administrator deletes the role of `who`.
@@ -191,7 +191,7 @@ fn whoever_has_lost_the_role_has_no_say_and_gets_no_share_unasked() {
         Err(Error::InvalidRequest(InvalidRequest::Share(ShareRefused { why, .. }))) => Some(why),
         _ => None,
     };
-    assert_eq!(why(agrees(&mut cluster, &digest, 0)), Some(ShareWhy::NotACustodian), "though a new one is for them");
+    assert_eq!(why(agrees(&mut cluster, &digest, 0)), Some(ShareWhy::NotACustodian), "although they get a new share");
     assert!(agrees(&mut cluster, &digest, 1).is_ok());
 }
 
@@ -247,7 +247,7 @@ fn no_link_names_other_custodians_without_the_word_of_the_old_ones() {
     let of =
         |header: &mut ClusterConfig, change: &dyn Fn(&mut SignedResharing)| change(header.resharing.as_mut().unwrap());
     assert!(forge(&|_| {}));
-    assert!(!forge(&|header| header.resharing = None), "nobody was asked");
+    assert!(!forge(&|header| header.resharing = None), "no consents");
     assert!(!forge(&|header| of(header, &|signed| _ = signed.consents.pop())), "two of three");
     assert!(!forge(&|header| of(header, &|signed| signed.consents[1] = signed.consents[0].clone())), "one twice");
     assert!(!forge(&|header| of(header, &|signed| signed.custodians = signed.resharing.next.clone())));
@@ -275,12 +275,12 @@ fn nobody_takes_the_place_of_new_shares_that_another_administrator_has_dealt() {
     has(&mut cluster, RoleSet::default().with(RoleKind::Administrator));
     assert_eq!(deals(&mut cluster, &other.to_string()), Ok(()));
     assert_eq!(deals(&mut cluster, ADMIN), Err(InvalidRequest::Unmet(SOMEBODY_ELSES).into()));
-    assert_eq!(deals(&mut cluster, &other.to_string()), Ok(()), "they deal their own anew");
+    assert_eq!(deals(&mut cluster, &other.to_string()), Ok(()), "they may replace their own");
     has(&mut cluster, RoleSet::default().with(RoleKind::Auditor));
-    assert_eq!(deals(&mut cluster, ADMIN), Ok(()), "who has lost the role is in nobody's way");
+    assert_eq!(deals(&mut cluster, ADMIN), Ok(()), "a former administrator's resharing does not block");
     has(&mut cluster, RoleSet::default().with(RoleKind::Administrator));
     cluster.now = cluster.now.plus_ms(RESHARING_MS);
-    assert_eq!(deals(&mut cluster, &other.to_string()), Ok(()), "nor is a dealing whose time is over");
+    assert_eq!(deals(&mut cluster, &other.to_string()), Ok(()), "an expired resharing does not block");
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //! destroyed their old shares: then no other resharing can ever be agreed to, and after a restart the cluster could not
 //! be unsealed.
 //!
-//! Enough old holders have signed the list of new holders with their shares, as always. Waived is only the proof that a
-//! few new shares work and were sealed to their holders' own keys. So the number of waived proofs must be below the
+//! Enough old holders must still have signed the list of new holders with their shares. This waives only the proof that
+//! a few new shares work and were sealed to their holders' own keys. So the number of waived proofs must be below the
 //! threshold, and as many custodians as the threshold must approve.
 
 use super::super::root_key::Next;
@@ -111,7 +111,7 @@ mod tests {
     fn new_shares_count_without_those_who_lost_theirs_even_after_their_day() {
         let (mut cluster, reshared, req) = dealt(3, 3);
         cluster.now = cluster.now.plus_ms(RESHARING_MS);
-        assert!(underway(&cluster.txn_ctx()).unwrap().is_none(), "nobody can prove one any more");
+        assert!(underway(&cluster.txn_ctx()).unwrap().is_none(), "the resharing has expired");
         let (mut luck, next) = (cluster.luck(), root(2));
         let decision = finish_unproven(
             &cluster.txn_ctx(),

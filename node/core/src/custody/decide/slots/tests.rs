@@ -106,7 +106,8 @@ fn after_a_seal_all_no_hsm_opens_before_custodians_have() {
     let sealed = seal_all(&cluster.txn_ctx(), cluster.permit(Cluster), TxnMetadata::default(), &mut luck).unwrap();
     takes(&mut cluster, &sealed.txn);
     assert_eq!(opens(&cluster, 7), None);
-    let armed = arm_slots(&cluster.txn_ctx(), &mut luck).unwrap().expect("a node that custodians have opened says so");
+    let armed =
+        arm_slots(&cluster.txn_ctx(), &mut luck).unwrap().expect("a node that custodians have opened arms the slots");
     takes(&mut cluster, &armed);
     assert_eq!((opens(&cluster, 7), arm_slots(&cluster.txn_ctx(), &mut luck).unwrap().is_none()), (Some(1), true));
 }
@@ -130,7 +131,10 @@ fn who_is_removed_opens_the_new_root_key_with_no_copy_of_its_slot() {
     );
     assert_eq!(removes(&mut cluster, three).map(drop), Err(InvalidRequest::NotFound.into()));
     let other = removes(&mut cluster, (2, NodeId(8))).map(drop);
-    assert!(matches!(other, Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))), "its number was given again");
+    assert!(
+        matches!(other, Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))),
+        "the slot belongs to another node"
+    );
     let txn = removes(&mut cluster, two).unwrap();
     takes(&mut cluster, &txn);
     renews(&mut cluster, &next);
@@ -139,7 +143,7 @@ fn who_is_removed_opens_the_new_root_key_with_no_copy_of_its_slot() {
         (None, 1, 1)
     );
     cluster.put_open(slot.key(), slot.to_bytes());
-    assert_eq!(opens(&cluster, 7), None, "the root key is another");
+    assert_eq!(opens(&cluster, 7), None, "the root key was rotated");
     assert_eq!(root(&cluster).number(), 2);
 }
 
@@ -172,7 +176,7 @@ fn together() -> (TestCluster, Root) {
     adds(&mut cluster, &slot).unwrap();
     let next = Root::new(2, Secret32::copy_from(&[2; 32]).unwrap());
     let alone = requires(&mut cluster, true, &next);
-    assert_eq!(alone, Err(InvalidRequest::LastHsm.into()), "the loss of one HSM would be the end");
+    assert_eq!(alone, Err(InvalidRequest::LastHsm.into()), "losing the only HSM would lose all keys");
     let slot = made_by(&mut cluster, NodeId(2), 8);
     adds(&mut cluster, &slot).unwrap();
     assert_eq!(requires(&mut cluster, true, &next), Ok(2));
@@ -189,7 +193,7 @@ fn one_hsm_of_two_nodes_is_one() {
     assert!(two(&[2], &[3]));
     assert!(!two(&[2, 3], &[2, 3]), "they share it");
     assert!(!two(&[2], &[]), "one of them does not unlock its slot any more");
-    assert!(!two(&[3], &[2]), "nor is either at the node that it is said to be at");
+    assert!(!two(&[3], &[2]), "each unlocks only the other node's slot");
 }
 
 #[test]
@@ -208,7 +212,11 @@ fn where_it_takes_both_neither_custodians_nor_hsms_open_alone() {
             .unwrap();
     takes(&mut cluster, &added.txn);
     renews(&mut cluster, &next);
-    assert_eq!([7, 8, 9].map(|key| opens_with_custodians(&cluster, key)), [Some(2); 3], "one more has its half, too");
+    assert_eq!(
+        [7, 8, 9].map(|key| opens_with_custodians(&cluster, key)),
+        [Some(2); 3],
+        "an added slot gets a half too"
+    );
     assert_eq!(opens(&cluster, 9), None);
     let last = Root::new(3, Secret32::copy_from(&[3; 32]).unwrap());
     assert_eq!(requires(&mut cluster, false, &last), Ok(3));
@@ -226,7 +234,7 @@ fn where_it_takes_both_the_hsms_of_two_nodes_stay() {
     assert!(few(removed));
     let left =
         retire_member(&cluster.txn_ctx(), cluster.permit(Cluster), NodeId(2), &next, TxnMetadata::default(), &mut luck);
-    assert!(few(left.map(drop)), "nor does the node leave whose HSM it is");
+    assert!(few(left.map(drop)), "the HSM's node cannot be retired either");
 }
 
 #[test]
@@ -263,7 +271,7 @@ fn new_shares_open_with_an_hsm_too_where_it_takes_both() {
     cluster.apply(&begun.txn).unwrap();
     super::super::reshare::tests::agreed(&mut cluster, &begun.outcome);
     let next = Root::new(3, Secret32::copy_from(&[3; 32]).unwrap());
-    let txn = finish_resharing(&cluster.txn_ctx(), &given(&next), &mut luck).unwrap().expect("nobody is waited for");
+    let txn = finish_resharing(&cluster.txn_ctx(), &given(&next), &mut luck).unwrap().expect("no signature is missing");
     takes(&mut cluster, &txn);
     assert!(slots(&cluster.records).unwrap().iter().all(|slot| slot.half));
 }
@@ -282,7 +290,7 @@ fn an_hsm_may_come_while_new_shares_are_on_their_way() {
     assert_eq!(adds(&mut cluster, &slot), Ok(3), "2 is that of the new shares");
     super::super::reshare::tests::agreed(&mut cluster, &begun.outcome);
     let next = Root::new(2, Secret32::copy_from(&[2; 32]).unwrap());
-    let txn = finish_resharing(&cluster.txn_ctx(), &given(&next), &mut luck).unwrap().expect("nobody is waited for");
+    let txn = finish_resharing(&cluster.txn_ctx(), &given(&next), &mut luck).unwrap().expect("no signature is missing");
     takes(&mut cluster, &txn);
     renews(&mut cluster, &next);
     let numbers = slots(&cluster.records).unwrap().iter().map(|slot| slot.number).collect::<Vec<_>>();

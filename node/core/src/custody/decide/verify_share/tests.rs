@@ -40,7 +40,7 @@ fn last(cluster: &TestCluster) -> Vec<Option<UnixMs>> {
 #[test]
 fn the_cluster_remembers_when_each_share_was_proven() {
     let mut cluster = TestCluster::founded();
-    assert_eq!(last(&cluster), [None; 5], "nobody has shown theirs since the founding");
+    assert_eq!(last(&cluster), [None; 5], "no share was proven since init");
     let begun = cluster.now;
     let req = signed(&cluster, 3, begun);
     assert!(proves(&mut cluster, "dave", &req).is_ok());
@@ -71,7 +71,7 @@ fn no_key_is_made_before_every_custodian_has_shown_their_share() {
         assert!(proves(&mut cluster, who, &req).is_ok());
     }
     assert_eq!(makes(&cluster), Ok(()));
-    assert_eq!(makes(&TestCluster::founded_with(true)), Ok(()), "whoever founded it has insisted");
+    assert_eq!(makes(&TestCluster::founded_with(true)), Ok(()), "init allowed unverified shares");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn an_opening_shows_its_shares_and_new_ones_were_shown_when_they_came() {
     let shown = Some(cluster.now);
     cluster.now = cluster.now.plus_ms(9);
     swaps(&mut cluster, reshared, &Root::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
-    assert_eq!(last(&cluster), [shown; 5], "not when they took the old ones' place");
+    assert_eq!(last(&cluster), [shown; 5], "the time of the proof, not of the swap");
     cluster.now = cluster.now.plus_ms(9);
     let noted = note_opening(&cluster.txn_ctx(), &before, &mut luck).unwrap().unwrap();
     cluster.apply(&noted).unwrap();
