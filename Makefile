@@ -95,7 +95,7 @@ test-workspace: setup
 	$(if $(ONLY),,$(CARGO) test $(WORKSPACE) $(PROFILE) --doc)
 
 # Each of these cuts the power at every step of one change, for minutes. `make test` takes one, which changes with the commit.
-INTERRUPTED := another_root_key another_barrier_term new_shares slots_of_hsms that_it_takes_both records_that_follow
+INTERRUPTED := root_key_rotation barrier_rotation resharing hsm_slot_change unseal_requirement_change record_reencryption
 ONE_INTERRUPTED = $(word $(shell echo $$(($$(cksum <<< $(COMMIT) | cut -d ' ' -f 1) % $(words $(INTERRUPTED)) + 1))),$(INTERRUPTED))
 OTHERS_INTERRUPTED = $(addprefix --skip interrupted::,$(filter-out $(ONE_INTERRUPTED),$(INTERRUPTED)))
 

@@ -59,15 +59,15 @@ def metrics_on_the_page():
 
 
 def outcomes_in_source():
-    failures, pages = text("node/core/src/error.rs"), text("node/core/src/audit.rs")
-    words = set(re.findall(r'= \d+ "(\w+)"', failures)) | set(re.findall(r'(?:OutcomeWord|OpenedBy)::\w+ => "(\w+)"', pages))
+    failures, audit = text("node/core/src/error.rs"), text("node/core/src/audit.rs")
+    words = set(re.findall(r'= \d+ "(\w+)"', failures)) | set(re.findall(r'(?:OutcomeCode|OpenedBy)::\w+ => "(\w+)"', audit))
     # An intent is never an answer.
     return words - {"pending"}
 
 
 def reasons_of_the_command_line() -> set[str]:
     source = text("client/cli/src/failure.rs") + text("client/cli/src/main.rs")
-    return set(re.findall(r'(?:=> |because\()"(\w+)"', source))
+    return set(re.findall(r'(?:=> |with_reason\()"(\w+)"', source))
 
 
 def outcomes_on_the_page():

@@ -19,7 +19,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let [key, text] = &env::args().skip(1).collect::<Vec<_>>()[..] else {
         return Err("usage: encrypt KEY-NAME TEXT".into());
     };
-    let client = shared::client()?;
+    let client = shared::client_from_env()?;
 
     // The context is not stored in the ciphertext: the same pairs must be given again to decrypt.
     let context = [("purpose".to_owned(), "example".to_owned())];

@@ -15,25 +15,25 @@ use std::env;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let key = env::args().nth(1).ok_or("usage: errors KEY-NAME")?;
-    let client = shared::client()?;
-    tell("a good call", client.encrypt(&key, b"x".to_vec(), &[]).await);
-    tell("a name that is none", client.encrypt("Invoices", b"x".to_vec(), &[]).await);
-    tell(
+    let client = shared::client_from_env()?;
+    print_result("a good call", client.encrypt(&key, b"x".to_vec(), &[]).await);
+    print_result("a name that is none", client.encrypt("Invoices", b"x".to_vec(), &[]).await);
+    print_result(
         "a key that is not there, or not ours",
         client.encrypt("tenants/default/keys/absent", b"x".to_vec(), &[]).await,
     );
-    tell("a ciphertext that is none", client.decrypt(&key, b"not a ciphertext".to_vec(), &[]).await);
-    tell("what only administrators may", client.rotate_key(&key).await);
+    print_result("a ciphertext that is none", client.decrypt(&key, b"not a ciphertext".to_vec(), &[]).await);
+    print_result("what only administrators may", client.rotate_key(&key).await);
     Ok(())
 }
 
-fn tell<T>(what: &str, outcome: Result<T, Error>) {
-    println!("{what}: {}", outcome.map_or_else(|error| whose_turn(&error), |_| "done".into()));
+fn print_result<T>(what: &str, outcome: Result<T, Error>) {
+    println!("{what}: {}", outcome.map_or_else(|error| advice_for(&error), |_| "done".into()));
 }
 
 /// The client has already repeated what can be repeated, on every node, until its deadline. A `Refused` call will be
 /// refused again.
-fn whose_turn(error: &Error) -> String {
+fn advice_for(error: &Error) -> String {
     match error {
         Error::Refused { reason, message, .. } => format!("ask otherwise ({reason}): {message}"),
         Error::Denied { message } => format!("ask an administrator for the right: {message}"),
@@ -44,6 +44,6 @@ fn whose_turn(error: &Error) -> String {
             format!("come again later ({why}, {} attempts): {message}", tried.len())
         }
         Error::Broken { message } => format!("call an operator: {message}"),
-        Error::Config(mistake) => format!("mend the configuration: {mistake}"),
+        Error::Config(error) => format!("mend the configuration: {error}"),
     }
 }

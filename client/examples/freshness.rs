@@ -15,13 +15,13 @@ use std::{env, error::Error};
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let key = env::args().nth(1).ok_or("usage: freshness KEY-NAME")?;
-    let writer = shared::client()?;
+    let writer = shared::client_from_env()?;
     writer.rotate_key(&key).await?;
     println!("the writer has seen revision {}", writer.revision());
 
     // Another program, which this client does not know. By default its reads are as fresh as if there were only one
     // node. With the revision, it waits for exactly this rotation, even if it allowed stale answers.
-    let reader = shared::client()?;
+    let reader = shared::client_from_env()?;
     reader.at_least(writer.revision());
     let read = reader.get_key(&key).await?;
     println!("the reader's answer reflects revision {}", read.revision);

@@ -20,7 +20,7 @@ use std::{
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let name = format!("tenants/default/keys/{}", env::args().nth(1).ok_or("usage: keys KEY")?);
-    let client = shared::client()?;
+    let client = shared::client_from_env()?;
 
     // One logical call has one request id. The client makes one for each call, and keeps it while it tries several
     // nodes. Pass your own id if the call must not be made twice after a restart of your program: save it with your

@@ -16,29 +16,29 @@ use tokio::task::JoinHandle;
 
 /// Messages in all, and at once: limit them as you would limit any queue.
 const MESSAGES: usize = 1_000;
-const UNDER_WAY: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let key = env::args().nth(1).ok_or("usage: many KEY-NAME")?;
-    let client = shared::client()?;
-    let (started, mut under_way, mut bytes) = (Instant::now(), VecDeque::new(), 0);
+    let client = shared::client_from_env()?;
+    let (started, mut in_flight, mut bytes) = (Instant::now(), VecDeque::new(), 0);
     for number in 0..MESSAGES {
-        if under_way.len() == UNDER_WAY {
-            bytes += done(&mut under_way).await?;
+        if in_flight.len() == IN_FLIGHT_MAX {
+            bytes += await_oldest(&mut in_flight).await?;
         }
-        under_way.push_back(encrypt(&client, &key, number));
+        in_flight.push_back(spawn_encrypt(&client, &key, number));
     }
-    while !under_way.is_empty() {
-        bytes += done(&mut under_way).await?;
+    while !in_flight.is_empty() {
+        bytes += await_oldest(&mut in_flight).await?;
     }
     println!("{MESSAGES} messages, {bytes} bytes of ciphertext, in {:?}", started.elapsed());
     Ok(())
 }
 
-type Encrypting = JoinHandle<Result<usize, claviger_client::Error>>;
+type EncryptTask = JoinHandle<Result<usize, claviger_client::Error>>;
 
-fn encrypt(client: &Client, key: &str, number: usize) -> Encrypting {
+fn spawn_encrypt(client: &Client, key: &str, number: usize) -> EncryptTask {
     // A clone shares connections, streams and the newest revision.
     let (client, key) = (client.clone(), key.to_owned());
     tokio::spawn(async move {
@@ -47,7 +47,7 @@ fn encrypt(client: &Client, key: &str, number: usize) -> Encrypting {
     })
 }
 
-async fn done(under_way: &mut VecDeque<Encrypting>) -> Result<usize, Box<dyn Error>> {
-    let oldest = under_way.pop_front().ok_or("nothing is under way")?;
+async fn await_oldest(in_flight: &mut VecDeque<EncryptTask>) -> Result<usize, Box<dyn Error>> {
+    let oldest = in_flight.pop_front().ok_or("nothing is under way")?;
     Ok(oldest.await??)
 }

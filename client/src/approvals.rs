@@ -1,6 +1,6 @@
 //! Requests that need approval by custodians: `claviger.v1.Approvals`.
 
-use crate::call::{Client, PROOF_BYTES_MAX, Repeat};
+use crate::call::{Client, PROOF_BYTES_MAX, RetryPolicy};
 use crate::error::Error;
 use bytes::Bytes;
 use claviger_proto::v1::{self, approvals_client::ApprovalsClient};
@@ -11,25 +11,28 @@ impl Client {
     /// One page of the requests that wait or were carried out, and the policy that says which calls need approval. The
     /// first page has an empty token.
     pub async fn approvals(&self, page_token: Bytes) -> Result<v1::ListApprovalsResponse, Error> {
-        let ask = v1::ListApprovalsRequest { page_token };
-        let send = |channel, ask| async move {
-            ApprovalsClient::new(channel).max_decoding_message_size(PROOF_BYTES_MAX).list_approvals(ask).await
+        let request = v1::ListApprovalsRequest { page_token };
+        let send = |channel, request| async move {
+            ApprovalsClient::new(channel).max_decoding_message_size(PROOF_BYTES_MAX).list_approvals(request).await
         };
-        self.call(Repeat::Always, ask, send).await
+        self.call(RetryPolicy::Always, request, send).await
     }
 
     /// Approves a request with a custodian's signature.
-    pub async fn approve_request(&self, ask: v1::ApproveRequestRequest) -> Result<v1::ApproveRequestResponse, Error> {
-        let send = |channel, ask| async move { ApprovalsClient::new(channel).approve_request(ask).await };
-        self.call(Repeat::InTurn, ask, send).await
+    pub async fn approve_request(
+        &self,
+        request: v1::ApproveRequestRequest,
+    ) -> Result<v1::ApproveRequestResponse, Error> {
+        let send = |channel, request| async move { ApprovalsClient::new(channel).approve_request(request).await };
+        self.call(RetryPolicy::Sequential, request, send).await
     }
 
     /// Withdraws a request that is waiting.
     pub async fn withdraw_request(&self, withdrawn: [u8; 16]) -> Result<v1::WithdrawRequestResponse, Error> {
         let withdrawn_id = Bytes::copy_from_slice(&withdrawn);
-        let ask = v1::WithdrawRequestRequest { withdrawn_id, request_id: self.request_id(Bytes::new()) };
-        let send = |channel, ask| async move { ApprovalsClient::new(channel).withdraw_request(ask).await };
-        self.call(Repeat::Always, ask, send).await
+        let request = v1::WithdrawRequestRequest { withdrawn_id, request_id: self.request_id_or_new(Bytes::new()) };
+        let send = |channel, request| async move { ApprovalsClient::new(channel).withdraw_request(request).await };
+        self.call(RetryPolicy::Always, request, send).await
     }
 
     /// Sets which calls need approval, and by how many custodians.
@@ -37,8 +40,9 @@ impl Client {
         &self,
         policy: v1::ApprovalPolicy,
     ) -> Result<v1::SetApprovalPolicyResponse, Error> {
-        let ask = v1::SetApprovalPolicyRequest { policy: Some(policy), request_id: self.request_id(Bytes::new()) };
-        let send = |channel, ask| async move { ApprovalsClient::new(channel).set_approval_policy(ask).await };
-        self.call_confirmed("Approvals/SetApprovalPolicy", ask, send).await
+        let request =
+            v1::SetApprovalPolicyRequest { policy: Some(policy), request_id: self.request_id_or_new(Bytes::new()) };
+        let send = |channel, request| async move { ApprovalsClient::new(channel).set_approval_policy(request).await };
+        self.call_confirmed("Approvals/SetApprovalPolicy", request, send).await
     }
 }

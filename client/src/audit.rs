@@ -1,15 +1,15 @@
 //! A node's audit log: `claviger.v1.Audit`.
 
-use crate::call::{Client, Repeat};
-use crate::dated::Dated;
-use crate::error::{Attempt, Error};
+use crate::call::{Client, RetryPolicy};
+use crate::error::{AttemptFailure, Error};
+use crate::revision::HasRevision;
 use claviger_proto::v1::{self, audit_client::AuditClient};
 use tonic::{Response, Streaming, transport::Channel};
 
 /// A stream of audit records. Dropping it ends the call.
 pub struct AuditTail(Streaming<v1::TailAuditResponse>);
 
-impl Dated for AuditTail {
+impl HasRevision for AuditTail {
     fn revision(&self) -> u64 {
         0
     }
@@ -17,12 +17,12 @@ impl Dated for AuditTail {
 
 /// The contents of one answer to a search.
 #[derive(Default)]
-struct Found {
-    pages: Vec<v1::AuditPage>,
+struct AuditSearchResult {
+    records: Vec<v1::AuditPage>,
     searched: Option<v1::AuditSearched>,
 }
 
-impl Dated for Found {
+impl HasRevision for AuditSearchResult {
     fn revision(&self) -> u64 {
         0
     }
@@ -33,7 +33,7 @@ impl AuditTail {
     /// records could be missing or repeated.
     pub async fn next(&mut self) -> Result<Option<v1::AuditPage>, Error> {
         loop {
-            let message = self.0.message().await.map_err(|status| Attempt::of(&status).end())?;
+            let message = self.0.message().await.map_err(|status| AttemptFailure::from_status(&status).into_error())?;
             match message {
                 Some(v1::TailAuditResponse { page: Some(page), .. }) => return Ok(Some(page)),
                 Some(v1::TailAuditResponse { page: None, .. }) => {} // a message that this release does not know
@@ -49,12 +49,12 @@ impl Client {
     ///
     /// The deadline applies only to opening the stream, which can then stay open for any time.
     pub async fn tail_audit(&self, last: u32, follow: bool) -> Result<AuditTail, Error> {
-        let ask = v1::TailAuditRequest { last, follow, search: None };
-        let send = |channel: Channel, ask: tonic::Request<v1::TailAuditRequest>| async move {
-            let unlimited = ask.into_inner();
-            Ok(AuditClient::new(channel).tail_audit(unlimited).await?.map(AuditTail))
+        let request = v1::TailAuditRequest { last, follow, search: None };
+        let send = |channel: Channel, request: tonic::Request<v1::TailAuditRequest>| async move {
+            let without_deadline = request.into_inner();
+            Ok(AuditClient::new(channel).tail_audit(without_deadline).await?.map(AuditTail))
         };
-        self.call(Repeat::Always, ask, send).await
+        self.call(RetryPolicy::Always, request, send).await
     }
 
     /// The next records that match, 1,000 or a few more, and how far the search has come. Call again with its
@@ -63,28 +63,26 @@ impl Client {
         &self,
         search: v1::AuditSearch,
     ) -> Result<(Vec<v1::AuditPage>, Option<v1::AuditSearched>), Error> {
-        let ask = v1::TailAuditRequest { search: Some(search), ..Default::default() };
-        let send = |channel: Channel, ask: tonic::Request<v1::TailAuditRequest>| async move {
-            let mut answers = AuditClient::new(channel).tail_audit(ask).await?.into_inner();
-            let mut found = Found::default();
+        let request = v1::TailAuditRequest { search: Some(search), ..Default::default() };
+        let send = |channel: Channel, request: tonic::Request<v1::TailAuditRequest>| async move {
+            let mut answers = AuditClient::new(channel).tail_audit(request).await?.into_inner();
+            let mut result = AuditSearchResult::default();
             while let Some(answer) = answers.message().await? {
-                found.pages.extend(answer.page);
-                found.searched = answer.searched.or(found.searched);
+                result.records.extend(answer.page);
+                result.searched = answer.searched.or(result.searched);
             }
-            Ok(Response::new(found))
+            Ok(Response::new(result))
         };
-        let found = self.call(Repeat::Always, ask, send).await?;
-        Ok((found.pages, found.searched))
+        let result = self.call(RetryPolicy::Always, request, send).await?;
+        Ok((result.records, result.searched))
     }
 
     /// Number of records in the log, and the hash at its head.
     pub async fn audit_head(&self) -> Result<v1::GetAuditHeadResponse, Error> {
-        let ask = v1::GetAuditHeadRequest {};
-        self.call(
-            Repeat::Always,
-            ask,
-            |channel, ask| async move { AuditClient::new(channel).get_audit_head(ask).await },
-        )
+        let request = v1::GetAuditHeadRequest {};
+        self.call(RetryPolicy::Always, request, |channel, request| async move {
+            AuditClient::new(channel).get_audit_head(request).await
+        })
         .await
     }
 }

@@ -1,6 +1,6 @@
 //! Many messages in one call: the batches of `claviger.v1.Crypto`.
 
-use crate::call::{Client, Repeat};
+use crate::call::{Client, RetryPolicy};
 use crate::error::Error;
 use claviger_proto::v1::crypto_client::CryptoClient;
 use claviger_proto::v1::{self, batch_decrypt_result, batch_encrypt_result, batch_re_encrypt_result};
@@ -20,35 +20,37 @@ impl Client {
     /// Encrypts each item.
     pub async fn encrypt_batch(&self, requests: Vec<v1::EncryptRequest>) -> Result<Each<v1::EncryptResponse>, Error> {
         use batch_encrypt_result::Outcome;
-        let asked = requests.len();
-        let ask = v1::BatchEncryptRequest { requests, read: self.fresh_enough(None) };
-        let done =
-            self.call(Repeat::Always, ask, |channel, ask| async move {
-                CryptoClient::new(channel).batch_encrypt(ask).await
+        let item_count = requests.len();
+        let request = v1::BatchEncryptRequest { requests, read: self.with_min_revision(None) };
+        let batch_response = self
+            .call(RetryPolicy::Always, request, |channel, request| async move {
+                CryptoClient::new(channel).batch_encrypt(request).await
             })
             .await?;
-        let one = |result: v1::BatchEncryptResult| match result.outcome.ok_or_else(unanswered)? {
-            Outcome::Response(response) => Ok(response),
-            Outcome::Error(error) => Err(Error::of_item(&error)),
-        };
-        each_of(asked, done.results.into_iter().map(one).collect())
+        let to_item_result =
+            |result: v1::BatchEncryptResult| match result.outcome.ok_or_else(unreadable_response_error)? {
+                Outcome::Response(response) => Ok(response),
+                Outcome::Error(error) => Err(Error::from_item_error(&error)),
+            };
+        check_result_count(item_count, batch_response.results.into_iter().map(to_item_result).collect())
     }
 
     /// Decrypts each item.
     pub async fn decrypt_batch(&self, requests: Vec<v1::DecryptRequest>) -> Result<Each<v1::DecryptResponse>, Error> {
         use batch_decrypt_result::Outcome;
-        let asked = requests.len();
-        let ask = v1::BatchDecryptRequest { requests, read: self.fresh_enough(None) };
-        let done =
-            self.call(Repeat::Always, ask, |channel, ask| async move {
-                CryptoClient::new(channel).batch_decrypt(ask).await
+        let item_count = requests.len();
+        let request = v1::BatchDecryptRequest { requests, read: self.with_min_revision(None) };
+        let batch_response = self
+            .call(RetryPolicy::Always, request, |channel, request| async move {
+                CryptoClient::new(channel).batch_decrypt(request).await
             })
             .await?;
-        let one = |result: v1::BatchDecryptResult| match result.outcome.ok_or_else(unanswered)? {
-            Outcome::Response(response) => Ok(response),
-            Outcome::Error(error) => Err(Error::of_item(&error)),
-        };
-        each_of(asked, done.results.into_iter().map(one).collect())
+        let to_item_result =
+            |result: v1::BatchDecryptResult| match result.outcome.ok_or_else(unreadable_response_error)? {
+                Outcome::Response(response) => Ok(response),
+                Outcome::Error(error) => Err(Error::from_item_error(&error)),
+            };
+        check_result_count(item_count, batch_response.results.into_iter().map(to_item_result).collect())
     }
 
     /// Re-encrypts each item, as [`Client::re_encrypt_with`].
@@ -57,27 +59,28 @@ impl Client {
         requests: Vec<v1::ReEncryptRequest>,
     ) -> Result<Each<v1::ReEncryptResponse>, Error> {
         use batch_re_encrypt_result::Outcome;
-        let asked = requests.len();
-        let ask = v1::BatchReEncryptRequest { requests, read: self.fresh_enough(None) };
-        let done =
-            self.call(Repeat::Always, ask, |channel, ask| async move {
-                CryptoClient::new(channel).batch_re_encrypt(ask).await
+        let item_count = requests.len();
+        let request = v1::BatchReEncryptRequest { requests, read: self.with_min_revision(None) };
+        let batch_response = self
+            .call(RetryPolicy::Always, request, |channel, request| async move {
+                CryptoClient::new(channel).batch_re_encrypt(request).await
             })
             .await?;
-        let one = |result: v1::BatchReEncryptResult| match result.outcome.ok_or_else(unanswered)? {
-            Outcome::Response(response) => Ok(response),
-            Outcome::Error(error) => Err(Error::of_item(&error)),
-        };
-        each_of(asked, done.results.into_iter().map(one).collect())
+        let to_item_result =
+            |result: v1::BatchReEncryptResult| match result.outcome.ok_or_else(unreadable_response_error)? {
+                Outcome::Response(response) => Ok(response),
+                Outcome::Error(error) => Err(Error::from_item_error(&error)),
+            };
+        check_result_count(item_count, batch_response.results.into_iter().map(to_item_result).collect())
     }
 }
 
 /// Fails if an answer is missing: callers match answers and items by their order.
-fn each_of<T>(asked: usize, each: Each<T>) -> Result<Each<T>, Error> {
-    if each.len() == asked { Ok(each) } else { Err(unanswered()) }
+fn check_result_count<T>(item_count: usize, results: Each<T>) -> Result<Each<T>, Error> {
+    if results.len() == item_count { Ok(results) } else { Err(unreadable_response_error()) }
 }
 
 /// The error for an answer that this release cannot read.
-pub(crate) fn unanswered() -> Error {
+pub(crate) fn unreadable_response_error() -> Error {
     Error::Broken { message: "this release of the client cannot read the node's answer".into() }
 }

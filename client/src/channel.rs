@@ -1,8 +1,8 @@
 //! One connection to one node: opened when it is needed, kept while it works, and dropped when it breaks.
 
-use crate::alerted::{Alert, Alerted};
 use crate::config::Endpoint;
-use crate::renewal::Renewed;
+use crate::renewal::ReloadingCredentials;
+use crate::tls_alert::{AlertCell, AlertRecordingStream};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -39,8 +39,8 @@ pub enum ConnectFailed {
 impl fmt::Display for ConnectFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ConnectFailed::Unreachable(why) => write!(f, "cannot be reached: {why}"),
-            ConnectFailed::Handshake(why) => write!(f, "the TLS handshake failed: {why}"),
+            ConnectFailed::Unreachable(reason) => write!(f, "cannot be reached: {reason}"),
+            ConnectFailed::Handshake(reason) => write!(f, "the TLS handshake failed: {reason}"),
             ConnectFailed::Late => f.write_str("timed out while connecting"),
         }
     }
@@ -49,31 +49,36 @@ impl fmt::Display for ConnectFailed {
 impl std::error::Error for ConnectFailed {}
 
 /// A node, and the connection to it.
-pub(crate) struct Line {
+pub(crate) struct NodeChannel {
     pub(crate) endpoint: Endpoint,
     /// The newest attempt to connect, under way or done. Calls that arrive meanwhile wait for the same attempt, each
     /// for its own time at most.
-    newest: Mutex<Option<watch::Receiver<Option<Dialled>>>>,
+    newest: Mutex<Option<watch::Receiver<Option<DialResult>>>>,
     /// Since when all attempts to connect have got no reply. None while there is a connection.
     dialling_since: Arc<Mutex<Option<Instant>>>,
     /// When the node last answered a call, and how long that call took.
     last_answer: Mutex<Option<(Instant, Duration)>>,
 }
 
-type Dialled = Result<Borrowed, ConnectFailed>;
+type DialResult = Result<OpenChannel, ConnectFailed>;
 
 /// A connection. Its number shows whether it is still the current one.
 #[derive(Clone)]
-pub(crate) struct Borrowed {
+pub(crate) struct OpenChannel {
     number: u64,
     pub(crate) channel: Channel,
     /// The alert with which the node ended it, if there was one.
-    pub(crate) alert: Alert,
+    pub(crate) alert: AlertCell,
 }
 
-impl Line {
+impl NodeChannel {
     pub(crate) fn new(endpoint: Endpoint) -> Self {
-        Line { endpoint, newest: Mutex::new(None), dialling_since: Arc::default(), last_answer: Mutex::new(None) }
+        NodeChannel {
+            endpoint,
+            newest: Mutex::new(None),
+            dialling_since: Arc::default(),
+            last_answer: Mutex::new(None),
+        }
     }
 
     /// Records that a request, which left at `sent`, was answered just now.
@@ -84,7 +89,7 @@ impl Line {
 
     /// The time at which the node counts as silent for a request that was sent at `sent`, unless it answers some call
     /// first.
-    pub(crate) fn silent_at(&self, sent: Instant) -> Instant {
+    pub(crate) fn silence_deadline(&self, sent: Instant) -> Instant {
         let recent = lock(&self.last_answer).filter(|(answered, _)| sent.duration_since(*answered) < LATENCY_KEPT);
         let (answered, took) = recent.unwrap_or((sent, Duration::ZERO));
         sent.max(answered) + (2 * took).clamp(SILENCE_MIN, SILENCE_MAX)
@@ -95,37 +100,47 @@ impl Line {
     }
 
     /// The current connection, or a new one. Connecting may take `connect`, but this caller waits for `limit` at most.
-    pub(crate) async fn open(&self, tls: &Arc<Renewed>, connect: Duration, limit: Duration) -> Dialled {
-        let came = async {
-            let (joined, dialled) = self.dialled(tls, connect);
-            match outcome(dialled).await {
+    pub(crate) async fn get_or_connect(
+        &self,
+        tls: &Arc<ReloadingCredentials>,
+        connect: Duration,
+        limit: Duration,
+    ) -> DialResult {
+        let result = async {
+            let (joined, dialled) = self.join_or_start_dial(tls, connect);
+            match wait_for_dial(dialled).await {
                 // Another call may have started this attempt long ago, so a failure is worth one new attempt.
-                Err(_) if joined => outcome(self.dialled(tls, connect).1).await,
-                came => came,
+                Err(_) if joined => wait_for_dial(self.join_or_start_dial(tls, connect).1).await,
+                result => result,
             }
         };
-        timeout(limit, came).await.unwrap_or(Err(ConnectFailed::Late))
+        timeout(limit, result).await.unwrap_or(Err(ConnectFailed::Late))
     }
 
     /// A new connection, only for this caller.
-    pub(crate) async fn open_new(&self, tls: &Arc<Renewed>, limit: Duration) -> Dialled {
+    pub(crate) async fn connect_new(&self, tls: &Arc<ReloadingCredentials>, limit: Duration) -> DialResult {
         timeout(limit, dial(&self.endpoint, tls.clone())).await.unwrap_or(Err(ConnectFailed::Late))
     }
 
     /// Forgets a broken connection, unless it was replaced already.
-    pub(crate) fn discard(&self, broken: &Borrowed) {
+    pub(crate) fn discard(&self, broken: &OpenChannel) {
         let mut newest = lock(&self.newest);
-        let is_it = |line: &Borrowed| line.number == broken.number;
-        if newest.as_ref().is_some_and(|dialled| matches!(&*dialled.borrow(), Some(Ok(line)) if is_it(line))) {
+        let is_broken = |channel: &OpenChannel| channel.number == broken.number;
+        if newest.as_ref().is_some_and(|dialled| matches!(&*dialled.borrow(), Some(Ok(channel)) if is_broken(channel)))
+        {
             *newest = None;
         }
     }
 
     /// The newest attempt to connect, and whether another call has started it. Starts a new one if there is none or if
     /// the last one failed.
-    fn dialled(&self, tls: &Arc<Renewed>, connect: Duration) -> (bool, watch::Receiver<Option<Dialled>>) {
+    fn join_or_start_dial(
+        &self,
+        tls: &Arc<ReloadingCredentials>,
+        connect: Duration,
+    ) -> (bool, watch::Receiver<Option<DialResult>>) {
         let mut newest = lock(&self.newest);
-        if let Some(dialled) = newest.as_ref().filter(|dialled| !is_in_vain(dialled)) {
+        if let Some(dialled) = newest.as_ref().filter(|dialled| !has_dial_failed(dialled)) {
             return (true, dialled.clone());
         }
         let (sender, receiver) = watch::channel(None);
@@ -133,11 +148,11 @@ impl Line {
         let dialling_since = self.dialling_since.clone();
         lock(&dialling_since).get_or_insert_with(Instant::now);
         tokio::spawn(async move {
-            let came = timeout(connect, dial(&endpoint, tls)).await.unwrap_or(Err(ConnectFailed::Late));
-            if !matches!(came, Err(ConnectFailed::Late)) {
+            let result = timeout(connect, dial(&endpoint, tls)).await.unwrap_or(Err(ConnectFailed::Late));
+            if !matches!(result, Err(ConnectFailed::Late)) {
                 *lock(&dialling_since) = None;
             }
-            sender.send_replace(Some(came));
+            sender.send_replace(Some(result));
         });
         *newest = Some(receiver.clone());
         (false, receiver)
@@ -148,20 +163,20 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn outcome(mut dialled: watch::Receiver<Option<Dialled>>) -> Dialled {
-    let came = dialled.wait_for(Option::is_some).await;
-    came.ok().and_then(|came| came.clone()).unwrap_or(Err(ConnectFailed::Late))
+async fn wait_for_dial(mut dialled: watch::Receiver<Option<DialResult>>) -> DialResult {
+    let result = dialled.wait_for(Option::is_some).await;
+    result.ok().and_then(|result| result.clone()).unwrap_or(Err(ConnectFailed::Late))
 }
 
 /// Whether an attempt has failed, or can never end because its runtime has ended.
-fn is_in_vain(dialled: &watch::Receiver<Option<Dialled>>) -> bool {
+fn has_dial_failed(dialled: &watch::Receiver<Option<DialResult>>) -> bool {
     match &*dialled.borrow() {
-        Some(came) => came.is_err(),
+        Some(result) => result.is_err(),
         None => dialled.has_changed().is_err(),
     }
 }
 
-fn next_number() -> u64 {
+fn next_channel_number() -> u64 {
     use std::sync::atomic::{AtomicU64, Ordering};
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
@@ -169,17 +184,17 @@ fn next_number() -> u64 {
 
 /// TCP, TLS and HTTP/2. The TLS stream is opened before tonic gets it. So its errors keep their types, and tonic cannot
 /// reconnect by itself when the connection breaks.
-async fn dial(endpoint: &Endpoint, tls: Arc<Renewed>) -> Dialled {
-    let tls = tls.read().config.clone();
-    let (stream, alert) = Alerted::new(handshake(endpoint, tls).await?);
+async fn dial(endpoint: &Endpoint, tls: Arc<ReloadingCredentials>) -> DialResult {
+    let tls = tls.reload_if_changed().config.clone();
+    let (stream, alert) = AlertRecordingStream::new(handshake(endpoint, tls).await?);
     let slot = Arc::new(Mutex::new(Some(TokioIo::new(stream))));
-    let connector = service_fn(move |_| future::ready(take(&slot)));
-    let channel = target(endpoint)?.connect_with_connector(connector).await;
+    let connector = service_fn(move |_| future::ready(take_stream(&slot)));
+    let channel = tonic_endpoint(endpoint)?.connect_with_connector(connector).await;
     let channel = channel.map_err(|_| ConnectFailed::Handshake("the node does not speak HTTP/2".into()))?;
-    Ok(Borrowed { number: next_number(), channel, alert })
+    Ok(OpenChannel { number: next_channel_number(), channel, alert })
 }
 
-fn take<T>(slot: &Mutex<Option<T>>) -> Result<T, io::Error> {
+fn take_stream<T>(slot: &Mutex<Option<T>>) -> Result<T, io::Error> {
     let stream = slot.lock().map_err(|_| io::ErrorKind::BrokenPipe)?.take();
     stream.ok_or_else(|| io::ErrorKind::NotConnected.into())
 }
@@ -189,7 +204,10 @@ async fn handshake(endpoint: &Endpoint, tls: Arc<rustls::ClientConfig>) -> Resul
     let tcp = TcpStream::connect(endpoint.authority()).await.map_err(unreachable)?;
     tcp.set_nodelay(true).map_err(unreachable)?;
     let name = server_name(endpoint.authority());
-    let stream = TlsConnector::from(tls).connect(name, tcp).await.map_err(|e| ConnectFailed::Handshake(told(&e)))?;
+    let stream = TlsConnector::from(tls)
+        .connect(name, tcp)
+        .await
+        .map_err(|e| ConnectFailed::Handshake(describe_tls_error(&e)))?;
     if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
         return Err(ConnectFailed::Handshake("the other side does not speak HTTP/2".into()));
     }
@@ -197,10 +215,10 @@ async fn handshake(endpoint: &Endpoint, tls: Arc<rustls::ClientConfig>) -> Resul
 }
 
 /// The error of rustls, in words for operators.
-fn told(failure: &io::Error) -> String {
+fn describe_tls_error(failure: &io::Error) -> String {
     let cause = failure.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
-    let Some(rustls::Error::InvalidCertificate(why)) = cause else { return failure.to_string() };
-    match why {
+    let Some(rustls::Error::InvalidCertificate(error)) = cause else { return failure.to_string() };
+    match error {
         rustls::CertificateError::Other(refusal) => refusal.0.to_string(),
         rustls::CertificateError::UnknownIssuer
         | rustls::CertificateError::BadSignature
@@ -221,7 +239,7 @@ fn server_name(authority: &str) -> ServerName<'static> {
     ServerName::try_from(host).unwrap_or_else(|_| ServerName::try_from(SERVER_NAME).expect("a name that TLS knows"))
 }
 
-fn target(endpoint: &Endpoint) -> Result<tonic::transport::Endpoint, ConnectFailed> {
+fn tonic_endpoint(endpoint: &Endpoint) -> Result<tonic::transport::Endpoint, ConnectFailed> {
     let bad = |_| ConnectFailed::Unreachable("the address makes no URI".into());
     let origin = format!("https://{}", endpoint.authority()).parse().map_err(bad)?;
     // `http` only for tonic, which would otherwise add its own TLS to ours.

@@ -27,17 +27,17 @@ pub(crate) struct ChunkCipher {
 }
 
 /// True if this release can open what follows the header.
-pub(crate) fn is_known(header: &[u8]) -> bool {
+pub(crate) fn is_known_format(header: &[u8]) -> bool {
     header.starts_with(b"CLAV\x01\x02\0\0") || header.starts_with(b"CLAV\x02\x02\0\0")
 }
 
 /// A chunk cannot be sealed or opened, or the stream has too many chunks.
-struct Unusable;
+struct ChunkError;
 
 impl ChunkCipher {
     /// None if one of these has a wrong length, or the header is of a format that this release does not write.
     pub(crate) fn new(header: &[u8], key: &[u8], associated_data: &[u8]) -> Option<Self> {
-        if header.len() != STREAM_HEADER_BYTES || !is_known(header) {
+        if header.len() != STREAM_HEADER_BYTES || !is_known_format(header) {
             return None;
         }
         Some(ChunkCipher {
@@ -58,13 +58,13 @@ impl ChunkCipher {
     ) -> Result<StreamDone, StreamError> {
         to.write_all(header).await.map_err(StreamError::Write)?;
         let seal = |chunk: &mut [u8], last: bool, out: &mut Vec<u8>| {
-            let (nonce, aad) = self.next(last).ok_or(Unusable)?;
-            let tag = self.key.seal_in_place_separate_tag(nonce, aad, chunk).map_err(|_| Unusable)?;
+            let (nonce, aad) = self.next_nonce(last).ok_or(ChunkError)?;
+            let tag = self.key.seal_in_place_separate_tag(nonce, aad, chunk).map_err(|_| ChunkError)?;
             out.extend_from_slice(chunk);
             out.extend_from_slice(tag.as_ref());
             Ok(())
         };
-        let written_bytes = pass(CHUNK_BYTES, seal, from, to).await?;
+        let written_bytes = transform_chunks(CHUNK_BYTES, seal, from, to).await?;
         Ok(StreamDone { version, written_bytes: written_bytes + header.len() as u64 })
     }
 
@@ -76,20 +76,20 @@ impl ChunkCipher {
         to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
         let open = |chunk: &mut [u8], last: bool, out: &mut Vec<u8>| {
-            let (nonce, aad) = self.next(last).ok_or(Unusable)?;
+            let (nonce, aad) = self.next_nonce(last).ok_or(ChunkError)?;
             // If the plaintext fills its last chunk, no empty chunk follows. So only the first chunk may be empty.
             if chunk.len() == TAG_BYTES && self.number != Some(1) {
-                return Err(Unusable);
+                return Err(ChunkError);
             }
-            out.extend_from_slice(self.key.open_in_place(nonce, aad, chunk).map_err(|_| Unusable)?);
+            out.extend_from_slice(self.key.open_in_place(nonce, aad, chunk).map_err(|_| ChunkError)?);
             Ok(())
         };
-        let written_bytes = pass(CHUNK_BYTES + TAG_BYTES, open, from, to).await?;
+        let written_bytes = transform_chunks(CHUNK_BYTES + TAG_BYTES, open, from, to).await?;
         Ok(StreamDone { version, written_bytes })
     }
 
     /// The nonce of the next chunk: prefix 7, u32 number, u8 last.
-    fn next(&mut self, last: bool) -> Option<(Nonce, Aad<[u8; 32]>)> {
+    fn next_nonce(&mut self, last: bool) -> Option<(Nonce, Aad<[u8; 32]>)> {
         let number = self.number?;
         self.number = number.checked_add(1);
         let mut nonce = [0; 12];
@@ -101,9 +101,9 @@ impl ChunkCipher {
 }
 
 /// Reads chunks of this size, and writes the output of `transform` for each. Returns the bytes written.
-async fn pass(
+async fn transform_chunks(
     chunk_bytes: usize,
-    mut each: impl FnMut(&mut [u8], bool, &mut Vec<u8>) -> Result<(), Unusable>,
+    mut transform: impl FnMut(&mut [u8], bool, &mut Vec<u8>) -> Result<(), ChunkError>,
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
 ) -> Result<u64, StreamError> {
@@ -114,7 +114,7 @@ async fn pass(
     let mut written_bytes = 0;
     loop {
         // One byte more than is processed now shows whether the last chunk is among them.
-        fill(&mut from, &mut input, whole + 1).await.map_err(StreamError::Read)?;
+        fill_buffer(&mut from, &mut input, whole + 1).await.map_err(StreamError::Read)?;
         let ends = input.len() <= whole;
         let now = input.len().min(whole);
         output.clear();
@@ -122,7 +122,8 @@ async fn pass(
         while at < now || (ends && now == 0) {
             let end = now.min(at + chunk_bytes);
             let last = ends && end == now;
-            each(&mut input[at..end], last, &mut output).map_err(|Unusable| damaged(written_bytes))?;
+            transform(&mut input[at..end], last, &mut output)
+                .map_err(|ChunkError| undecryptable_error(written_bytes))?;
             at = end;
             if last {
                 break;
@@ -140,7 +141,7 @@ async fn pass(
 }
 
 /// Reads until the buffer holds this many bytes, or the input ends.
-async fn fill(from: &mut (impl AsyncRead + Unpin), buffer: &mut Vec<u8>, bytes: usize) -> io::Result<()> {
+async fn fill_buffer(from: &mut (impl AsyncRead + Unpin), buffer: &mut Vec<u8>, bytes: usize) -> io::Result<()> {
     while buffer.len() < bytes {
         let missing = (bytes - buffer.len()) as u64;
         if (&mut *from).take(missing).read_buf(buffer).await? == 0 {
@@ -151,7 +152,7 @@ async fn fill(from: &mut (impl AsyncRead + Unpin), buffer: &mut Vec<u8>, bytes: 
 }
 
 /// The same error that a node returns for a damaged ciphertext.
-fn damaged(written_bytes: u64) -> StreamError {
+fn undecryptable_error(written_bytes: u64) -> StreamError {
     let error = Error::Refused {
         code: Code::InvalidArgument,
         reason: "undecryptable".into(),
@@ -173,7 +174,7 @@ mod tests {
         header
     };
 
-    fn cipher() -> ChunkCipher {
+    fn test_cipher() -> ChunkCipher {
         ChunkCipher::new(&HEADER, &[1; 32], &[2; 32]).unwrap()
     }
 
@@ -184,32 +185,32 @@ mod tests {
         }
     }
 
-    async fn sealed(plaintext: &[u8]) -> Vec<u8> {
+    async fn seal_bytes(plaintext: &[u8]) -> Vec<u8> {
         let mut sealed = Vec::new();
-        let done = cipher().seal(&HEADER, 3, plaintext, &mut sealed).await.unwrap();
+        let done = test_cipher().seal(&HEADER, 3, plaintext, &mut sealed).await.unwrap();
         assert_eq!((done.version, done.written_bytes), (3, sealed.len() as u64));
         sealed
     }
 
-    async fn opened(sealed: &[u8]) -> Result<Vec<u8>, StreamError> {
+    async fn open_bytes(sealed: &[u8]) -> Result<Vec<u8>, StreamError> {
         let mut opened = Vec::new();
-        cipher().open(3, &sealed[112..], &mut opened).await.map(|_| opened)
+        test_cipher().open(3, &sealed[112..], &mut opened).await.map(|_| opened)
     }
 
     #[tokio::test]
-    async fn every_length_goes_there_and_back() {
+    async fn streams_of_every_length_round_trip() {
         for bytes in [0_usize, 1, 65_535, 65_536, 65_537, 131_072, 16 * 65_536, 16 * 65_536 + 1, 40 * 65_536] {
             let plaintext: Vec<u8> = (0..bytes).map(|n| n as u8).collect();
-            let sealed = sealed(&plaintext).await;
+            let sealed = seal_bytes(&plaintext).await;
             let chunks = bytes.div_ceil(65_536).max(1);
             assert_eq!(sealed.len(), 112 + bytes + 16 * chunks);
-            assert!(opened(&sealed).await.unwrap() == plaintext, "{bytes}");
+            assert!(open_bytes(&sealed).await.unwrap() == plaintext, "{bytes}");
         }
     }
 
     #[tokio::test]
-    async fn refuses_what_was_cut_changed_or_extended() {
-        let whole = sealed(&vec![5; 200_000]).await;
+    async fn refuses_truncated_changed_or_extended_streams() {
+        let whole = seal_bytes(&vec![5; 200_000]).await;
         let chunk = 65_552;
         let mut cases = vec![whole[..112].to_vec(), whole[..112 + chunk].to_vec(), whole[..whole.len() - 1].to_vec()];
         cases.push([&whole[..], b"x"].concat());
@@ -218,7 +219,7 @@ mod tests {
         changed[150_000] ^= 1;
         cases.push(changed);
         for (n, case) in cases.iter().enumerate() {
-            assert!(matches!(opened(case).await, Err(StreamError::Midway { .. })), "case {n}");
+            assert!(matches!(open_bytes(case).await, Err(StreamError::Midway { .. })), "case {n}");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Status and members of the cluster: `claviger.v1.Cluster`.
 
-use crate::call::{Client, Repeat};
-use crate::dated::Dated;
+use crate::call::{Client, RetryPolicy};
 use crate::error::Error;
+use crate::revision::HasRevision;
 use bytes::Bytes;
 use claviger_proto::v1::{self, cluster_client::ClusterClient};
 use std::time::Duration;
@@ -14,11 +14,11 @@ use tonic_health::pb::{
 const OTHERS_WAIT: Duration = Duration::from_millis(500);
 
 /// Increases with every change of members, and with every change of the state.
-fn age(status: &v1::GetClusterStatusResponse) -> (u64, u64) {
+fn status_freshness(status: &v1::GetClusterStatusResponse) -> (u64, u64) {
     (status.roster_epoch, status.revision)
 }
 
-impl Dated for HealthCheckResponse {
+impl HasRevision for HealthCheckResponse {
     fn revision(&self) -> u64 {
         0
     }
@@ -29,16 +29,16 @@ impl Client {
     /// Whether the node that is asked can answer calls that use keys (`grpc.health.v1`). Needs no right, and leaves no audit record.
     /// Choose the node with [`Client::each`].
     pub async fn is_serving(&self) -> Result<bool, Error> {
-        let ask = HealthCheckRequest { service: v1::crypto_server::SERVICE_NAME.into() };
-        let send = |channel, ask| async move { HealthClient::new(channel).check(ask).await };
-        Ok(self.call(Repeat::Always, ask, send).await?.status() == ServingStatus::Serving)
+        let request = HealthCheckRequest { service: v1::crypto_server::SERVICE_NAME.into() };
+        let send = |channel, request| async move { HealthClient::new(channel).check(request).await };
+        Ok(self.call(RetryPolicy::Always, request, send).await?.status() == ServingStatus::Serving)
     }
 
     /// The status of every node, as the answering node sees it.
     pub async fn cluster_status(&self) -> Result<v1::GetClusterStatusResponse, Error> {
-        let ask = v1::GetClusterStatusRequest {};
-        self.call(Repeat::Always, ask, |channel, ask| async move {
-            ClusterClient::new(channel).get_cluster_status(ask).await
+        let request = v1::GetClusterStatusRequest {};
+        self.call(RetryPolicy::Always, request, |channel, request| async move {
+            ClusterClient::new(channel).get_cluster_status(request).await
         })
         .await
     }
@@ -50,7 +50,7 @@ impl Client {
         let mut newest = Err(Error::Broken { message: "no node was asked".into() });
         for (_, answer) in self.ask_each(OTHERS_WAIT, |node| async move { node.cluster_status().await }).await {
             newest = match (newest, answer) {
-                (Ok(known), Ok(status)) => Ok(std::cmp::max_by_key(known, status, age)),
+                (Ok(known), Ok(status)) => Ok(std::cmp::max_by_key(known, status, status_freshness)),
                 (Ok(known), Err(_)) => Ok(known),
                 // A refusal says more than a node that cannot be reached.
                 (Err(denied @ Error::Denied { .. }), Err(_)) => Err(denied),
@@ -64,12 +64,10 @@ impl Client {
     /// the node does not lead, so ask one node after another ([`Client::each`]). Never sent twice: the second call
     /// could reach the new leader.
     pub async fn transfer_leader(&self) -> Result<v1::TransferLeaderResponse, Error> {
-        let ask = v1::TransferLeaderRequest {};
-        self.call(
-            Repeat::Unsent,
-            ask,
-            |channel, ask| async move { ClusterClient::new(channel).transfer_leader(ask).await },
-        )
+        let request = v1::TransferLeaderRequest {};
+        self.call(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
+            ClusterClient::new(channel).transfer_leader(request).await
+        })
         .await
     }
 
@@ -79,10 +77,14 @@ impl Client {
         node: u64,
         good_for_seconds: u32,
     ) -> Result<v1::CreateJoinTicketResponse, Error> {
-        let ask = v1::CreateJoinTicketRequest { node, good_for_seconds, request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed_with(Repeat::InTurn, "Cluster/CreateJoinTicket", ask, |channel, ask| async move {
-            ClusterClient::new(channel).create_join_ticket(ask).await
-        })
+        let request =
+            v1::CreateJoinTicketRequest { node, good_for_seconds, request_id: self.request_id_or_new(Bytes::new()) };
+        self.call_confirmed_with_policy(
+            RetryPolicy::Sequential,
+            "Cluster/CreateJoinTicket",
+            request,
+            |channel, request| async move { ClusterClient::new(channel).create_join_ticket(request).await },
+        )
         .await
     }
 
@@ -94,7 +96,7 @@ impl Client {
         role: v1::MemberRole,
         in_place_of: u64,
     ) -> Result<v1::SetMemberRoleResponse, Error> {
-        self.set_role_of_members(v1::SetMemberRoleRequest {
+        self.send_set_member_role(v1::SetMemberRoleRequest {
             node,
             role: role.into(),
             in_place_of,
@@ -106,7 +108,7 @@ impl Client {
     /// Moves votes in one step: `nodes` get a vote, and `in_place_of` lose theirs. Raft's membership follows in the
     /// background.
     pub async fn move_votes(&self, nodes: &[u64], in_place_of: &[u64]) -> Result<v1::SetMemberRoleResponse, Error> {
-        self.set_role_of_members(v1::SetMemberRoleRequest {
+        self.send_set_member_role(v1::SetMemberRoleRequest {
             role: v1::MemberRole::Voter.into(),
             nodes: nodes.to_vec(),
             in_place_of_nodes: in_place_of.to_vec(),
@@ -115,21 +117,30 @@ impl Client {
         .await
     }
 
-    async fn set_role_of_members(&self, ask: v1::SetMemberRoleRequest) -> Result<v1::SetMemberRoleResponse, Error> {
-        let ask = v1::SetMemberRoleRequest { request_id: self.request_id(Bytes::new()), ..ask };
-        self.call_confirmed_with(Repeat::InTurn, "Cluster/SetMemberRole", ask, |channel, ask| async move {
-            ClusterClient::new(channel).set_member_role(ask).await
-        })
+    async fn send_set_member_role(
+        &self,
+        request: v1::SetMemberRoleRequest,
+    ) -> Result<v1::SetMemberRoleResponse, Error> {
+        let request = v1::SetMemberRoleRequest { request_id: self.request_id_or_new(Bytes::new()), ..request };
+        self.call_confirmed_with_policy(
+            RetryPolicy::Sequential,
+            "Cluster/SetMemberRole",
+            request,
+            |channel, request| async move { ClusterClient::new(channel).set_member_role(request).await },
+        )
         .await
     }
 
     /// Retires a learner for ever. If another node is away, the answer takes about fifteen seconds. One node gets a
     /// third of the client's deadline to answer, so that third must be longer.
     pub async fn retire_member(&self, node: u64) -> Result<v1::RetireMemberResponse, Error> {
-        let ask = v1::RetireMemberRequest { node, request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed_with(Repeat::InTurn, "Cluster/RetireMember", ask, |channel, ask| async move {
-            ClusterClient::new(channel).retire_member(ask).await
-        })
+        let request = v1::RetireMemberRequest { node, request_id: self.request_id_or_new(Bytes::new()) };
+        self.call_confirmed_with_policy(
+            RetryPolicy::Sequential,
+            "Cluster/RetireMember",
+            request,
+            |channel, request| async move { ClusterClient::new(channel).retire_member(request).await },
+        )
         .await
     }
 }

@@ -74,7 +74,7 @@ impl Endpoints {
     }
 }
 
-fn list(s: &str) -> Result<Vec<Endpoint>, ConfigError> {
+fn parse_endpoint_list(s: &str) -> Result<Vec<Endpoint>, ConfigError> {
     s.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::parse).collect()
 }
 
@@ -82,8 +82,8 @@ impl FromStr for Endpoints {
     type Err = ConfigError;
     fn from_str(s: &str) -> Result<Self, ConfigError> {
         match s.split_once(';') {
-            Some((near, far)) => Endpoints::try_from(list(near)?)?.with_far(list(far)?),
-            None => list(s)?.try_into(),
+            Some((near, far)) => Endpoints::try_from(parse_endpoint_list(near)?)?.with_far(parse_endpoint_list(far)?),
+            None => parse_endpoint_list(s)?.try_into(),
         }
     }
 }
@@ -146,24 +146,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_list_is_read_in_order_and_each_once() {
+    fn address_list_keeps_order_and_drops_duplicates() {
         let list: Endpoints = "a:1, https://b.example:2,a:1,[::1]:3,".parse().unwrap();
-        let told: Vec<String> = list.as_slice().iter().map(Endpoint::to_string).collect();
-        assert_eq!(told, ["a:1", "b.example:2", "[::1]:3"]);
+        let addresses: Vec<String> = list.as_slice().iter().map(Endpoint::to_string).collect();
+        assert_eq!(addresses, ["a:1", "b.example:2", "[::1]:3"]);
     }
 
     #[test]
     fn far_addresses_follow_a_semicolon() {
-        let told = |list: &[Endpoint]| list.iter().map(Endpoint::to_string).collect::<Vec<_>>();
+        let to_strings = |list: &[Endpoint]| list.iter().map(Endpoint::to_string).collect::<Vec<_>>();
         let list: Endpoints = "a:1,b:2; c:3, a:1,d:4".parse().unwrap();
-        assert_eq!(told(list.near()), ["a:1", "b:2"]);
-        assert_eq!(told(list.as_slice()), ["a:1", "b:2", "c:3", "d:4"], "each once");
+        assert_eq!(to_strings(list.near()), ["a:1", "b:2"]);
+        assert_eq!(to_strings(list.as_slice()), ["a:1", "b:2", "c:3", "d:4"], "each once");
         let all_near: Endpoints = "a:1,b:2".parse().unwrap();
         assert_eq!(all_near.near(), all_near.as_slice());
     }
 
     #[test]
-    fn refuses_addresses_that_only_look_right() {
+    fn refuses_malformed_addresses() {
         for bad in [
             "",
             "a",

@@ -1,8 +1,8 @@
 //! Confirms dangerous calls with a security key, when the cluster asks for that.
 
-use crate::call::{Client, Repeat};
-use crate::dated::Dated;
+use crate::call::{Client, RetryPolicy};
 use crate::error::Error;
+use crate::revision::HasRevision;
 use aws_lc_rs::digest::{SHA256, digest};
 use claviger_proto::v1::{self, seal_client::SealClient};
 use prost::Message;
@@ -28,68 +28,74 @@ pub struct Unconfirmed {
 }
 
 /// See [`Client::with_security_key`].
-pub(crate) type Signer = Arc<dyn Fn(&Unconfirmed) -> Result<Vec<u8>, String> + Send + Sync>;
+pub(crate) type ConfirmationSigner = Arc<dyn Fn(&Unconfirmed) -> Result<Vec<u8>, String> + Send + Sync>;
 
 impl Client {
     /// Makes a change that may need a security key. `method` is the RPC without its package. The client names it, and not the node:
     /// the requests of `DisableKey` and `EnableKey` have the same bytes.
-    pub(crate) async fn call_confirmed<Ask, Answer, Send, Sent>(
+    pub(crate) async fn call_confirmed<Req, Resp, SendFn, Fut>(
         &self,
         method: &str,
-        ask: Ask,
-        send: Send,
-    ) -> Result<Answer, Error>
+        request: Req,
+        send: SendFn,
+    ) -> Result<Resp, Error>
     where
-        Ask: Message + Clone,
-        Answer: Dated,
-        Send: Fn(Channel, Request<Ask>) -> Sent,
-        Sent: Future<Output = Result<Response<Answer>, Status>>,
+        Req: Message + Clone,
+        Resp: HasRevision,
+        SendFn: Fn(Channel, Request<Req>) -> Fut,
+        Fut: Future<Output = Result<Response<Resp>, Status>>,
     {
-        self.call_confirmed_with(Repeat::Always, method, ask, send).await
+        self.call_confirmed_with_policy(RetryPolicy::Always, method, request, send).await
     }
 
     /// As [`Client::call_confirmed`], for a change that may not be safe to repeat.
-    pub(crate) async fn call_confirmed_with<Ask, Answer, Send, Sent>(
+    pub(crate) async fn call_confirmed_with_policy<Req, Resp, SendFn, Fut>(
         &self,
-        repeat: Repeat,
+        retry_policy: RetryPolicy,
         method: &str,
-        ask: Ask,
-        send: Send,
-    ) -> Result<Answer, Error>
+        request: Req,
+        send: SendFn,
+    ) -> Result<Resp, Error>
     where
-        Ask: Message + Clone,
-        Answer: Dated,
-        Send: Fn(Channel, Request<Ask>) -> Sent,
-        Sent: Future<Output = Result<Response<Answer>, Status>>,
+        Req: Message + Clone,
+        Resp: HasRevision,
+        SendFn: Fn(Channel, Request<Req>) -> Fut,
+        Fut: Future<Output = Result<Response<Resp>, Status>>,
     {
-        let signer = match (self.call(repeat, ask.clone(), &send).await, self.signer()) {
+        let signer = match (self.call(retry_policy, request.clone(), &send).await, self.signer()) {
             (Err(Error::Refused { reason, .. }), Some(signer)) if reason == UNCONFIRMED => signer,
             (answer, _) => return answer,
         };
-        let (time_ms, signature) = self.sign_call(signer, format!("claviger.v1.{method}"), ask.encode_to_vec()).await?;
-        let signed = |channel, mut request: Request<Ask>| {
+        let (time_ms, signature) =
+            self.sign_call(signer, format!("claviger.v1.{method}"), request.encode_to_vec()).await?;
+        let signed = |channel, mut request: Request<Req>| {
             request.metadata_mut().insert("claviger-signature-time", time_ms.into());
             request.metadata_mut().insert_bin("claviger-signature-bin", MetadataValue::from_bytes(&signature));
             send(channel, request)
         };
-        self.call(repeat, ask, signed).await
+        self.call(retry_policy, request, signed).await
     }
 
     /// The seal status of an open node. A node with an empty disk reports its status too, but knows no lineage.
     async fn status_of_open_node(&self) -> Result<v1::GetSealStatusResponse, Error> {
-        let send = |channel, ask| async move {
-            let status = SealClient::new(channel).get_seal_status(ask).await?;
+        let send = |channel, request| async move {
+            let status = SealClient::new(channel).get_seal_status(request).await?;
             if status.get_ref().state() == v1::SealState::Open {
                 Ok(status)
             } else {
                 Err(Status::unavailable("the node is not open"))
             }
         };
-        self.call(Repeat::Always, v1::GetSealStatusRequest {}, send).await
+        self.call(RetryPolicy::Always, v1::GetSealStatusRequest {}, send).await
     }
 
     /// Returns the time in the statement, in milliseconds since 1970, and the signature.
-    async fn sign_call(&self, signer: Signer, rpc: String, request: Vec<u8>) -> Result<(u64, Vec<u8>), Error> {
+    async fn sign_call(
+        &self,
+        signer: ConfirmationSigner,
+        rpc: String,
+        request: Vec<u8>,
+    ) -> Result<(u64, Vec<u8>), Error> {
         let status = self.status_of_open_node().await?;
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let time_ms = u64::try_from(since.as_millis()).unwrap_or_default();

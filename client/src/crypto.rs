@@ -1,6 +1,6 @@
 //! Encryption and decryption: `claviger.v1.Crypto`.
 
-use crate::call::{Client, Repeat};
+use crate::call::{Client, RetryPolicy};
 use crate::error::Error;
 use bytes::Bytes;
 use claviger_proto::v1::{self, crypto_client::CryptoClient};
@@ -20,14 +20,17 @@ impl Client {
         plaintext: impl Into<Bytes>,
         context: &[(String, String)],
     ) -> Result<v1::EncryptResponse, Error> {
-        let (plaintext, context) = (plaintext.into(), pairs(context));
+        let (plaintext, context) = (plaintext.into(), to_context_pairs(context));
         self.encrypt_with(v1::EncryptRequest { name: name.into(), plaintext, context, read: None }).await
     }
 
     /// As [`Client::encrypt`], with your own read options.
-    pub async fn encrypt_with(&self, mut ask: v1::EncryptRequest) -> Result<v1::EncryptResponse, Error> {
-        ask.read = self.fresh_enough(ask.read);
-        self.use_key(ask, |channel, ask| async move { CryptoClient::new(channel).encrypt(ask).await }).await
+    pub async fn encrypt_with(&self, mut request: v1::EncryptRequest) -> Result<v1::EncryptResponse, Error> {
+        request.read = self.with_min_revision(request.read);
+        self.call_pipelined_or_unary(request, |channel, request| async move {
+            CryptoClient::new(channel).encrypt(request).await
+        })
+        .await
     }
 
     /// Decrypts the output of [`Client::encrypt`], with the same key and context. Fails with `InvalidArgument` if the
@@ -38,14 +41,17 @@ impl Client {
         ciphertext: impl Into<Bytes>,
         context: &[(String, String)],
     ) -> Result<v1::DecryptResponse, Error> {
-        let (ciphertext, context) = (ciphertext.into(), pairs(context));
+        let (ciphertext, context) = (ciphertext.into(), to_context_pairs(context));
         self.decrypt_with(v1::DecryptRequest { name: name.into(), ciphertext, context, ..Default::default() }).await
     }
 
     /// As [`Client::decrypt`], with your own read options.
-    pub async fn decrypt_with(&self, mut ask: v1::DecryptRequest) -> Result<v1::DecryptResponse, Error> {
-        ask.read = self.fresh_enough(ask.read);
-        self.use_key(ask, |channel, ask| async move { CryptoClient::new(channel).decrypt(ask).await }).await
+    pub async fn decrypt_with(&self, mut request: v1::DecryptRequest) -> Result<v1::DecryptResponse, Error> {
+        request.read = self.with_min_revision(request.read);
+        self.call_pipelined_or_unary(request, |channel, request| async move {
+            CryptoClient::new(channel).decrypt(request).await
+        })
+        .await
     }
 
     /// Encrypts the plaintext of a ciphertext again, under the primary version of the same key and in the same context.
@@ -56,15 +62,18 @@ impl Client {
         ciphertext: impl Into<Bytes>,
         context: &[(String, String)],
     ) -> Result<v1::ReEncryptResponse, Error> {
-        let (ciphertext, context) = (ciphertext.into(), pairs(context));
-        let ask = v1::ReEncryptRequest { name: name.into(), ciphertext, context, ..Default::default() };
-        self.re_encrypt_with(ask).await
+        let (ciphertext, context) = (ciphertext.into(), to_context_pairs(context));
+        let request = v1::ReEncryptRequest { name: name.into(), ciphertext, context, ..Default::default() };
+        self.re_encrypt_with(request).await
     }
 
     /// As [`Client::re_encrypt`], with another key, another context, or your own read options.
-    pub async fn re_encrypt_with(&self, mut ask: v1::ReEncryptRequest) -> Result<v1::ReEncryptResponse, Error> {
-        ask.read = self.fresh_enough(ask.read);
-        self.use_key(ask, |channel, ask| async move { CryptoClient::new(channel).re_encrypt(ask).await }).await
+    pub async fn re_encrypt_with(&self, mut request: v1::ReEncryptRequest) -> Result<v1::ReEncryptResponse, Error> {
+        request.read = self.with_min_revision(request.read);
+        self.call_pipelined_or_unary(request, |channel, request| async move {
+            CryptoClient::new(channel).re_encrypt(request).await
+        })
+        .await
     }
 
     /// Makes a data key of 32 random bytes, to encrypt with outside of the cluster. Keep its ciphertext beside the data,
@@ -74,28 +83,29 @@ impl Client {
         name: &str,
         context: &[(String, String)],
     ) -> Result<v1::GenerateDataKeyResponse, Error> {
-        let ask = v1::GenerateDataKeyRequest { name: name.into(), context: pairs(context), ..Default::default() };
-        self.generate_data_key_with(ask).await
+        let request =
+            v1::GenerateDataKeyRequest { name: name.into(), context: to_context_pairs(context), ..Default::default() };
+        self.generate_data_key_with(request).await
     }
 
     /// As [`Client::generate_data_key`], with another length, without the plaintext, or with your own read options.
     pub async fn generate_data_key_with(
         &self,
-        mut ask: v1::GenerateDataKeyRequest,
+        mut request: v1::GenerateDataKeyRequest,
     ) -> Result<v1::GenerateDataKeyResponse, Error> {
-        ask.read = self.fresh_enough(ask.read);
-        let send = |channel, ask| async move { CryptoClient::new(channel).generate_data_key(ask).await };
-        self.call(Repeat::Always, ask, send).await
+        request.read = self.with_min_revision(request.read);
+        let send = |channel, request| async move { CryptoClient::new(channel).generate_data_key(request).await };
+        self.call(RetryPolicy::Always, request, send).await
     }
 
     /// Up to 1,024 random bytes of a node.
     pub async fn generate_random_bytes(&self, length_bytes: u32) -> Result<v1::GenerateRandomBytesResponse, Error> {
-        let ask = v1::GenerateRandomBytesRequest { length_bytes };
-        let send = |channel, ask| async move { CryptoClient::new(channel).generate_random_bytes(ask).await };
-        self.call(Repeat::Always, ask, send).await
+        let request = v1::GenerateRandomBytesRequest { length_bytes };
+        let send = |channel, request| async move { CryptoClient::new(channel).generate_random_bytes(request).await };
+        self.call(RetryPolicy::Always, request, send).await
     }
 }
 
-pub(crate) fn pairs(context: &[(String, String)]) -> Vec<v1::ContextPair> {
+pub(crate) fn to_context_pairs(context: &[(String, String)]) -> Vec<v1::ContextPair> {
     context.iter().map(|(name, value)| v1::ContextPair { name: name.clone(), value: value.clone() }).collect()
 }

@@ -1,6 +1,6 @@
 //! Why a call failed, sorted by who must act next.
 
-use crate::{channel::ConnectFailed, config::Endpoint, details};
+use crate::{channel::ConnectFailed, config::Endpoint, error_details};
 use claviger_proto::v1;
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 use tonic::{Code, Status};
@@ -129,9 +129,9 @@ impl fmt::Display for Error {
             Error::Refused { message, .. } => write!(f, "refused: {message}"),
             Error::Denied { message } => write!(f, "denied: {message}"),
             Error::Unavailable { why: Why::Other, message, .. } => write!(f, "unavailable: {message}"),
-            Error::Unavailable { why: Why::Sealed, message, tried } => nodes_are(f, "sealed", message, tried),
+            Error::Unavailable { why: Why::Sealed, message, tried } => write_node_states(f, "sealed", message, tried),
             Error::Unavailable { why: Why::NotFounded, message, tried } => {
-                nodes_are(f, "not initialized", message, tried)
+                write_node_states(f, "not initialized", message, tried)
             }
             Error::Unavailable { why, message, .. } => write!(f, "{why}: {message}"),
             Error::Broken { message } => write!(f, "a node failed: {message}"),
@@ -142,7 +142,7 @@ impl fmt::Display for Error {
 
 /// Names the nodes that answered with `message`, and the last outcome of each other one. It says nothing about the cluster: a node
 /// that was not asked or not reached may be open.
-fn nodes_are(f: &mut fmt::Formatter<'_>, state: &str, message: &str, tried: &[Tried]) -> fmt::Result {
+fn write_node_states(f: &mut fmt::Formatter<'_>, state: &str, message: &str, tried: &[Tried]) -> fmt::Result {
     let last: BTreeMap<String, &str> =
         tried.iter().map(|one| (one.endpoint.to_string(), one.outcome.as_str())).collect();
     let (these, others): (Vec<_>, Vec<_>) = last.into_iter().partition(|(_, outcome)| *outcome == message);
@@ -176,104 +176,106 @@ impl fmt::Display for Why {
 
 /// A node adds this metadata (`google.rpc.ErrorInfo.metadata`) when it refuses a call because it never had the
 /// requested revision.
-const BEHIND: &str = "revision";
+const REVISION_METADATA_KEY: &str = "revision";
 
 /// Why one attempt failed, which decides the next step.
-pub(crate) enum Attempt {
+pub(crate) enum AttemptFailure {
     /// The answer is final.
     Final(Error),
     /// This node never had a revision that the client has seen, or it refuses the client's certificate. Another node
     /// may answer. If none does, this is the error.
-    Behind(Error),
+    Fallback(Error),
     /// Another node may answer. `sent`: this node may have received the call. `broken`: the connection cannot be used
     /// any more.
-    Elsewhere { why: Why, message: String, sent: bool, broken: bool },
+    Retryable { why: Why, message: String, sent: bool, broken: bool },
 }
 
-impl Attempt {
+impl AttemptFailure {
     /// Classifies a status. One that tonic made itself has a source, which means that the connection broke; one from
     /// the server has none.
-    pub(crate) fn of(status: &Status) -> Attempt {
+    pub(crate) fn from_status(status: &Status) -> AttemptFailure {
         let broken = std::error::Error::source(status).is_some();
-        let info = details::info(status);
-        match Attempt::sorted(status.code(), info.reason, told(status.message()), broken) {
-            Attempt::Final(error) if info.metadata.contains_key(BEHIND) => Attempt::Behind(error),
+        let info = error_details::error_info(status);
+        match AttemptFailure::classify(status.code(), info.reason, strip_error_class(status.message()), broken) {
+            AttemptFailure::Final(error) if info.metadata.contains_key(REVISION_METADATA_KEY) => {
+                AttemptFailure::Fallback(error)
+            }
             attempt => attempt,
         }
     }
 
     /// Classifies the error of one item in a batch or a stream.
-    pub(crate) fn of_item(item: &v1::ItemError) -> Attempt {
-        Attempt::sorted(Code::from(item.code), item.reason.clone(), told(&item.message), false)
+    pub(crate) fn from_item_error(item: &v1::ItemError) -> AttemptFailure {
+        AttemptFailure::classify(Code::from(item.code), item.reason.clone(), strip_error_class(&item.message), false)
     }
 
-    fn sorted(code: Code, reason: String, message: String, broken: bool) -> Attempt {
-        let elsewhere = |why, message| Attempt::Elsewhere { why, message, sent: true, broken };
+    fn classify(code: Code, reason: String, message: String, broken: bool) -> AttemptFailure {
+        let retryable = |why, message| AttemptFailure::Retryable { why, message, sent: true, broken };
         match code {
-            Code::Unavailable if !broken => elsewhere(why_of(&reason), message),
+            Code::Unavailable if !broken => retryable(parse_unavailable_reason(&reason), message),
             Code::ResourceExhausted if reason.is_empty() || reason == "overloaded" => {
-                elsewhere(Why::Overloaded, message)
+                retryable(Why::Overloaded, message)
             }
-            Code::DeadlineExceeded => elsewhere(Why::Deadline, message),
-            Code::PermissionDenied | Code::Unauthenticated => Attempt::Final(Error::Denied { message }),
+            Code::DeadlineExceeded => retryable(Why::Deadline, message),
+            Code::PermissionDenied | Code::Unauthenticated => AttemptFailure::Final(Error::Denied { message }),
             code @ (Code::InvalidArgument
             | Code::NotFound
             | Code::AlreadyExists
             | Code::FailedPrecondition
             | Code::Aborted
             | Code::ResourceExhausted
-            | Code::OutOfRange) => Attempt::Final(Error::Refused { code, reason, message }),
+            | Code::OutOfRange) => AttemptFailure::Final(Error::Refused { code, reason, message }),
             // A node of an older release does not know the call, and has done nothing. Another node may be newer.
             Code::Unimplemented if !broken && message.is_empty() => {
                 let message = "the nodes that were asked do not know this call: upgrade them".into();
-                Attempt::Behind(Error::Refused { code, reason, message })
+                AttemptFailure::Fallback(Error::Refused { code, reason, message })
             }
-            _ if broken => elsewhere(Why::Unreachable, "the connection broke".into()),
-            _ => Attempt::Final(Error::Broken { message }),
+            _ if broken => retryable(Why::Unreachable, "the connection broke".into()),
+            _ => AttemptFailure::Final(Error::Broken { message }),
         }
     }
 
     /// There was no connection to send on.
-    pub(crate) fn unconnected(failure: &ConnectFailed) -> Attempt {
-        Attempt::Elsewhere { why: Why::Unreachable, message: failure.to_string(), sent: false, broken: false }
+    pub(crate) fn from_connect_failure(failure: &ConnectFailed) -> AttemptFailure {
+        AttemptFailure::Retryable { why: Why::Unreachable, message: failure.to_string(), sent: false, broken: false }
     }
 
     /// No answer came in time. The connection may hang together with its node, so it counts as broken.
-    pub(crate) fn late() -> Attempt {
+    pub(crate) fn timed_out() -> AttemptFailure {
         let message = "the node did not answer in time".into();
-        Attempt::Elsewhere { why: Why::Deadline, message, sent: true, broken: true }
+        AttemptFailure::Retryable { why: Why::Deadline, message, sent: true, broken: true }
     }
 
-    pub(crate) fn broke_the_connection(&self) -> bool {
-        matches!(self, Attempt::Elsewhere { broken: true, .. })
+    pub(crate) fn is_connection_broken(&self) -> bool {
+        matches!(self, AttemptFailure::Retryable { broken: true, .. })
     }
 
     /// The error if no other node is asked.
-    pub(crate) fn end(self) -> Error {
+    pub(crate) fn into_error(self) -> Error {
         match self {
-            Attempt::Final(error) | Attempt::Behind(error) => error,
-            Attempt::Elsewhere { broken: true, message, .. } => {
+            AttemptFailure::Final(error) | AttemptFailure::Fallback(error) => error,
+            AttemptFailure::Retryable { broken: true, message, .. } => {
                 Error::Unavailable { why: Why::Unreachable, message, tried: Vec::new() }
             }
-            Attempt::Elsewhere { why, message, .. } => Error::Unavailable { why, message, tried: Vec::new() },
+            AttemptFailure::Retryable { why, message, .. } => Error::Unavailable { why, message, tried: Vec::new() },
         }
     }
 }
 
 impl Error {
     /// The error of one item, as a call for this item alone would return it.
-    pub(crate) fn of_item(item: &v1::ItemError) -> Error {
-        Attempt::of_item(item).end()
+    pub(crate) fn from_item_error(item: &v1::ItemError) -> Error {
+        AttemptFailure::from_item_error(item).into_error()
     }
 }
 
 /// The server's message without the error class in front of it, which the variant shows already.
-fn told(message: &str) -> String {
+fn strip_error_class(message: &str) -> String {
     let classes = ["refused: ", "denied: ", "not authenticated: ", "unavailable: ", "broken: "];
     classes.iter().find_map(|class| message.strip_prefix(class)).unwrap_or(message).to_owned()
 }
 
-fn why_of(reason: &str) -> Why {
+fn parse_unavailable_reason(reason: &str) -> Why {
     match reason {
         "sealed" => Why::Sealed,
         "not_founded" => Why::NotFounded,
@@ -291,26 +293,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_final_and_an_absence_is_not() {
+    fn refusals_are_final_and_unavailability_is_retried() {
         assert!(matches!(
-            Attempt::of(&Status::not_found("x")),
-            Attempt::Final(Error::Refused { code: Code::NotFound, .. })
+            AttemptFailure::from_status(&Status::not_found("x")),
+            AttemptFailure::Final(Error::Refused { code: Code::NotFound, .. })
         ));
-        assert!(matches!(Attempt::of(&Status::permission_denied("x")), Attempt::Final(Error::Denied { .. })));
-        assert!(matches!(Attempt::of(&Status::internal("x")), Attempt::Final(Error::Broken { .. })));
-        let sealed = details::status_with_reason(Code::Unavailable, "unavailable: x", "sealed");
-        assert!(matches!(Attempt::of(&sealed), Attempt::Elsewhere { why: Why::Sealed, broken: false, .. }));
-        let behind = details::status_with(Code::InvalidArgument, "refused: x", "bad_request", &[("revision", "7")]);
-        assert!(matches!(Attempt::of(&behind), Attempt::Behind(Error::Refused { code: Code::InvalidArgument, .. })));
-        let many = details::status_with_reason(Code::ResourceExhausted, "refused: too many", "too_many");
-        assert!(matches!(Attempt::of(&many), Attempt::Final(Error::Refused { message, .. }) if message == "too many"));
+        assert!(matches!(
+            AttemptFailure::from_status(&Status::permission_denied("x")),
+            AttemptFailure::Final(Error::Denied { .. })
+        ));
+        assert!(matches!(
+            AttemptFailure::from_status(&Status::internal("x")),
+            AttemptFailure::Final(Error::Broken { .. })
+        ));
+        let sealed = error_details::status_with_reason(Code::Unavailable, "unavailable: x", "sealed");
+        assert!(matches!(
+            AttemptFailure::from_status(&sealed),
+            AttemptFailure::Retryable { why: Why::Sealed, broken: false, .. }
+        ));
+        let behind = error_details::status_with_metadata(
+            Code::InvalidArgument,
+            "refused: x",
+            "bad_request",
+            &[("revision", "7")],
+        );
+        assert!(matches!(
+            AttemptFailure::from_status(&behind),
+            AttemptFailure::Fallback(Error::Refused { code: Code::InvalidArgument, .. })
+        ));
+        let many = error_details::status_with_reason(Code::ResourceExhausted, "refused: too many", "too_many");
+        assert!(
+            matches!(AttemptFailure::from_status(&many), AttemptFailure::Final(Error::Refused { message, .. }) if message == "too many")
+        );
     }
 
     #[test]
-    fn an_item_fails_as_its_call_would() {
+    fn item_error_maps_like_a_single_call_error() {
         let item = |code: Code, reason: &str, message: &str| {
             let item = v1::ItemError { code: code as i32, reason: reason.into(), message: message.into() };
-            Error::of_item(&item).to_string()
+            Error::from_item_error(&item).to_string()
         };
         assert_eq!(
             item(Code::FailedPrecondition, "disabled", "refused: the key is disabled"),

@@ -17,48 +17,52 @@ impl Client {
     ///
     /// After the first answer, the other nodes have `others_wait`. A node is not awaited at all once this client has tried to connect to it
     /// for 1.5 s, so a series of such calls waits only once for a lost node.
-    pub async fn ask_each<T, Asked>(
+    pub async fn ask_each<T, Fut>(
         &self,
         others_wait: Duration,
-        ask: impl Fn(Client) -> Asked,
+        call: impl Fn(Client) -> Fut,
     ) -> Vec<(Endpoint, Result<T, Error>)>
     where
-        Asked: Future<Output = Result<T, Error>>,
+        Fut: Future<Output = Result<T, Error>>,
     {
-        let (mut asked, mut outcomes) = (FuturesUnordered::new(), Vec::new());
-        for (index, (_, node)) in self.indexes().zip(self.each()) {
-            let (place, answer) = (outcomes.len(), ask(node));
-            asked.push(async move { (place, answer.await) });
-            outcomes.push((self.line(index), None));
+        let (mut pending, mut outcomes) = (FuturesUnordered::new(), Vec::new());
+        for (index, (_, node)) in self.node_indexes().zip(self.each()) {
+            let (position, answer) = (outcomes.len(), call(node));
+            pending.push(async move { (position, answer.await) });
+            outcomes.push((self.node(index), None));
         }
         let mut ends: Option<Instant> = None;
-        while !asked.is_empty() {
+        while !pending.is_empty() {
             let until = ends.and_then(|ends| {
                 let awaited = outcomes.iter().filter(|(_, outcome)| outcome.is_none());
-                awaited.map(|(line, _)| line.dialling_since().map_or(ends, |since| ends.min(since + DIAL_WAIT))).max()
+                awaited
+                    .map(|(connection, _)| {
+                        connection.dialling_since().map_or(ends, |since| ends.min(since + DIAL_WAIT))
+                    })
+                    .max()
             });
-            let came = match until {
-                None => asked.next().await,
+            let next = match until {
+                None => pending.next().await,
                 Some(until) if until <= Instant::now() => break,
                 // A node may have connected meanwhile, so the time is computed again.
-                Some(until) => timeout_at(until, asked.next()).await.ok().flatten(),
+                Some(until) => timeout_at(until, pending.next()).await.ok().flatten(),
             };
-            let Some((place, outcome)) = came else { continue };
+            let Some((position, outcome)) = next else { continue };
             if outcome.is_ok() && ends.is_none() {
                 ends = Some(Instant::now() + others_wait.min(self.deadline()));
             }
-            outcomes[place].1 = Some(outcome);
+            outcomes[position].1 = Some(outcome);
         }
-        let finished = outcomes.into_iter().map(|(line, outcome)| {
+        let finished = outcomes.into_iter().map(|(connection, outcome)| {
             let late = || {
-                let (why, message) = match line.dialling_since() {
+                let (why, message) = match connection.dialling_since() {
                     Some(_) => (Why::Unreachable, ConnectFailed::Late.to_string()),
                     None => (Why::Deadline, "the node did not answer in time".to_owned()),
                 };
-                let tried = vec![Tried { endpoint: line.endpoint.clone(), outcome: message.clone() }];
+                let tried = vec![Tried { endpoint: connection.endpoint.clone(), outcome: message.clone() }];
                 Error::Unavailable { why, message, tried }
             };
-            (line.endpoint.clone(), outcome.unwrap_or_else(|| Err(late())))
+            (connection.endpoint.clone(), outcome.unwrap_or_else(|| Err(late())))
         });
         finished.collect()
     }

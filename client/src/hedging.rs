@@ -4,9 +4,9 @@
 //! them. A request is sent a second time (hedged) only if that is safe, and only while its node answers no other call of this client
 //! either: a busy node keeps answering some, so overload does not multiply the load.
 
-use crate::call::{Client, Repeat};
+use crate::call::{Client, RetryPolicy};
 use crate::error::Error;
-use crate::retry_state::{Next, RetryState};
+use crate::retry_state::{RetryState, RetryStep};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::VecDeque;
 use std::future::Future;
@@ -15,25 +15,25 @@ use tokio::time::{Instant, sleep_until};
 use tonic::{Request, Response, Status, transport::Channel};
 
 /// Time that the first node has to accept a connection before the next one is dialled too.
-const FIRST_DIAL: Duration = Duration::from_millis(300);
+const FIRST_DIAL_DELAY: Duration = Duration::from_millis(300);
 /// The same for each further node. With five silent near nodes, a far one is dialled after 0.7 s.
-const NEXT_DIAL: Duration = Duration::from_millis(100);
+const NEXT_DIAL_DELAY: Duration = Duration::from_millis(100);
 /// Least time from the start of a call until a far node gets a request that a near node still has.
-const BEFORE_FAR: Duration = Duration::from_secs(1);
+const FAR_HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Returns the first answer, with the index of its node. Attempts that are still under way then are cancelled.
-    pub(crate) async fn race_attempts<Ask, Answer, Send, Sent>(
+    pub(crate) async fn race_attempts<Req, Resp, SendFn, Fut>(
         &self,
         mut retry: RetryState,
-        repeat: Repeat,
-        ask: &Ask,
-        send: &Send,
-    ) -> Result<(usize, Answer), Error>
+        retry_policy: RetryPolicy,
+        request: &Req,
+        send: &SendFn,
+    ) -> Result<(usize, Resp), Error>
     where
-        Ask: Clone,
-        Send: Fn(Channel, Request<Ask>) -> Sent,
-        Sent: Future<Output = Result<Response<Answer>, Status>>,
+        Req: Clone,
+        SendFn: Fn(Channel, Request<Req>) -> Fut,
+        Fut: Future<Output = Result<Response<Resp>, Status>>,
     {
         let (mut dials, mut requests) = (FuturesUnordered::new(), FuturesUnordered::new());
         // Connections that wait for their turn, and the node and time of each request under way.
@@ -44,31 +44,33 @@ impl Client {
             let now = Instant::now();
             let mut wake = match sent.last() {
                 None => Some(now),
-                Some(_) if repeat != Repeat::Always => None,
+                Some(_) if retry_policy != RetryPolicy::Always => None,
                 Some(&(index, at)) => {
-                    let silent = self.line(index).silent_at(at);
-                    let goes_far = !self.is_far(index) && retry.peek().is_some_and(|next| self.is_far(next));
-                    Some(if goes_far && connected.is_empty() { silent.max(began + BEFORE_FAR) } else { silent })
+                    let silent = self.node(index).silence_deadline(at);
+                    let goes_far = !self.is_far(index) && retry.peek_next_node().is_some_and(|next| self.is_far(next));
+                    Some(if goes_far && connected.is_empty() { silent.max(began + FAR_HEDGE_DELAY) } else { silent })
                 }
             };
             if wake.is_some_and(|at| at <= now) {
                 if let Some((index, connection)) = connected.pop_front() {
-                    let limit = retry.limit();
+                    let limit = retry.attempt_timeout();
                     sent.push((index, now));
-                    requests.push(async move { (index, self.send_on(index, connection, limit, ask, send).await) });
+                    requests.push(async move {
+                        (index, self.send_on_connection(index, connection, limit, request, send).await)
+                    });
                     continue;
                 }
                 wake = Some(next_dial);
                 if dials.is_empty() || next_dial <= now {
-                    match retry.next() {
-                        Next::Ask(index) => {
-                            let limit = retry.limit();
-                            next_dial = now + if dials.is_empty() { FIRST_DIAL } else { NEXT_DIAL };
-                            dials.push(async move { (index, self.connect(index, limit, repeat).await) });
+                    match retry.next_step() {
+                        RetryStep::TryNode(index) => {
+                            let limit = retry.attempt_timeout();
+                            next_dial = now + if dials.is_empty() { FIRST_DIAL_DELAY } else { NEXT_DIAL_DELAY };
+                            dials.push(async move { (index, self.connect(index, limit, retry_policy).await) });
                             continue;
                         }
-                        Next::Wait(until) => wake = until,
-                        Next::GiveUp(error) => return Err(error),
+                        RetryStep::Wait(until) => wake = until,
+                        RetryStep::GiveUp(error) => return Err(error),
                     }
                 }
             }
@@ -88,10 +90,10 @@ impl Client {
                 () = sleep_until_some(wake) => continue,
             };
             sent.retain(|(other, _)| *other != index);
-            if attempt.broke_the_connection() {
-                self.pass_over(index);
+            if attempt.is_connection_broken() {
+                self.prefer_next_node(index);
             }
-            retry.record_outcome(index, &self.line(index).endpoint, attempt)?;
+            retry.record_outcome(index, &self.node(index).endpoint, attempt)?;
         }
     }
 }

@@ -26,7 +26,6 @@
 
 #![warn(missing_docs)]
 
-mod alerted;
 mod approvals;
 mod audit;
 mod batch;
@@ -37,9 +36,8 @@ mod cluster;
 mod config;
 mod confirmation;
 mod crypto;
-mod dated;
-mod details;
 mod error;
+mod error_details;
 mod fan_out;
 mod hedging;
 mod keys;
@@ -48,6 +46,7 @@ mod own_certificate;
 mod pipeline;
 mod renewal;
 mod retry_state;
+mod revision;
 mod roles;
 mod seal;
 mod security_keys;
@@ -56,6 +55,7 @@ mod signatures;
 mod snapshot;
 mod stream;
 mod tls;
+mod tls_alert;
 
 pub use audit::AuditTail;
 pub use batch::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, Each};

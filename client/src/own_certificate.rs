@@ -12,10 +12,10 @@ use std::time::{Duration, SystemTime};
 pub(crate) struct OwnCertificate {
     file: PathBuf,
     /// None if it cannot be parsed here. Nodes may still accept it.
-    facts: Option<Facts>,
+    info: Option<IssuerAndValidity>,
 }
 
-struct Facts {
+struct IssuerAndValidity {
     issuer: String,
     from: SystemTime,
     until: SystemTime,
@@ -23,26 +23,26 @@ struct Facts {
 
 impl OwnCertificate {
     pub(crate) fn new(file: PathBuf, der: &[u8]) -> Self {
-        let facts = CertificateFields::from_der(der).map(|fields| Facts {
+        let info = CertificateFields::from_der(der).map(|fields| IssuerAndValidity {
             issuer: fields.issuer(),
             from: SystemTime::UNIX_EPOCH + Duration::from_millis(fields.not_before_ms()),
             until: SystemTime::UNIX_EPOCH + Duration::from_millis(fields.not_after_ms()),
         });
-        OwnCertificate { file, facts }
+        OwnCertificate { file, info }
     }
 
     /// Whether it is valid now by this machine's clock.
-    pub(crate) fn is_in_time(&self) -> bool {
+    pub(crate) fn is_valid_now(&self) -> bool {
         let now = SystemTime::now();
-        self.facts.as_ref().is_none_or(|facts| facts.from <= now && now <= facts.until)
+        self.info.as_ref().is_none_or(|info| info.from <= now && now <= info.until)
     }
 
     /// Why a node ended the handshake with that alert. None if the alert is not about the certificate.
-    pub(crate) fn refused(&self, node: &Endpoint, alert: AlertDescription) -> Option<Error> {
-        let why = match alert {
-            AlertDescription::CertificateExpired => self.dates(),
+    pub(crate) fn error_for_alert(&self, node: &Endpoint, alert: AlertDescription) -> Option<Error> {
+        let reason = match alert {
+            AlertDescription::CertificateExpired => self.describe_validity(),
             AlertDescription::UnknownCA => {
-                let issuer = self.facts.as_ref().map_or("", |facts| &facts.issuer);
+                let issuer = self.info.as_ref().map_or("", |info| &info.issuer);
                 format!("that node does not know its issuer, \"{issuer}\"")
             }
             AlertDescription::CertificateRevoked => "it was revoked".into(),
@@ -52,25 +52,27 @@ impl OwnCertificate {
             | AlertDescription::AccessDenied => format!("it answers {alert:?}"),
             _ => return None,
         };
-        let message = format!("{node} does not accept your certificate {}: {why}", self.file.display());
+        let message = format!("{node} does not accept your certificate {}: {reason}", self.file.display());
         Some(Error::Denied { message })
     }
 
     /// The period in which it is valid, compared with the clock.
-    pub(crate) fn dates(&self) -> String {
-        let Some(Facts { from, until, .. }) = &self.facts else { return "it has expired, or is not valid yet".into() };
+    pub(crate) fn describe_validity(&self) -> String {
+        let Some(IssuerAndValidity { from, until, .. }) = &self.info else {
+            return "it has expired, or is not valid yet".into();
+        };
         let now = SystemTime::now();
         let what = match () {
             () if now > *until => "it has expired",
             () if now < *from => "it is not valid yet",
             () => "it has expired, or is not valid yet, by that node's clock",
         };
-        let (from, until, now) = (date(from), date(until), date(&now));
+        let (from, until, now) = (format_rfc3339(from), format_rfc3339(until), format_rfc3339(&now));
         format!("{what}; it is valid from {from} to {until}, and this machine's clock says {now}")
     }
 }
 
 /// Formats a time as RFC 3339 does.
-fn date(time: &SystemTime) -> String {
+fn format_rfc3339(time: &SystemTime) -> String {
     Timestamp { nanos: 0, ..Timestamp::from(*time) }.to_string()
 }

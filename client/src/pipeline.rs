@@ -1,10 +1,10 @@
 //! Many messages on one stream: `claviger.v1.Crypto/Pipeline`.
 
-use crate::batch::unanswered;
-use crate::call::{Client, Repeat};
-use crate::crypto::pairs;
-use crate::dated::Dated;
-use crate::error::{Attempt, Error, Why};
+use crate::batch::unreadable_response_error;
+use crate::call::{Client, RetryPolicy};
+use crate::crypto::to_context_pairs;
+use crate::error::{AttemptFailure, Error, Why};
+use crate::revision::HasRevision;
 use bytes::Bytes;
 use claviger_proto::v1::crypto_client::CryptoClient;
 use claviger_proto::v1::{self, pipeline_request::Ask, pipeline_response::Outcome};
@@ -57,9 +57,12 @@ pub enum PipelineDone {
 }
 
 /// Both ends of a new stream.
-pub(crate) struct Ends(pub(crate) mpsc::Sender<v1::PipelineRequest>, pub(crate) Streaming<v1::PipelineResponse>);
+pub(crate) struct PipelineHalves(
+    pub(crate) mpsc::Sender<v1::PipelineRequest>,
+    pub(crate) Streaming<v1::PipelineResponse>,
+);
 
-impl Dated for Ends {
+impl HasRevision for PipelineHalves {
     fn revision(&self) -> u64 {
         0
     }
@@ -69,17 +72,17 @@ impl Client {
     /// Opens a stream to a node that answers. The deadline applies only to opening it. A broken stream is not resumed:
     /// you can send the items without an answer again, on a new stream.
     pub async fn pipeline(&self) -> Result<Pipeline, Error> {
-        let Ends(frames, answers) = self.call(Repeat::Always, (), open).await?;
+        let PipelineHalves(frames, answers) = self.call(RetryPolicy::Always, (), open_pipeline).await?;
         let asks = PipelineAsks { client: self.clone(), frames };
         Ok(Pipeline { asks, answers: PipelineAnswers { client: self.clone(), answers } })
     }
 }
 
 /// Opens a stream. The server gets no deadline, because the stream may stay open for long.
-pub(crate) async fn open(channel: Channel, _: Request<()>) -> Result<Response<Ends>, Status> {
+pub(crate) async fn open_pipeline(channel: Channel, _: Request<()>) -> Result<Response<PipelineHalves>, Status> {
     let (asks, frames) = mpsc::channel(ITEMS_WAITING_MAX);
     let answers = CryptoClient::new(channel).pipeline(ReceiverStream::new(frames)).await?;
-    Ok(answers.map(|answers| Ends(asks, answers)))
+    Ok(answers.map(|answers| PipelineHalves(asks, answers)))
 }
 
 impl PipelineAsks {
@@ -91,8 +94,8 @@ impl PipelineAsks {
         plaintext: impl Into<Bytes>,
         context: &[(String, String)],
     ) -> Result<(), Error> {
-        let (plaintext, context) = (plaintext.into(), pairs(context));
-        let read = self.client.fresh_enough(None);
+        let (plaintext, context) = (plaintext.into(), to_context_pairs(context));
+        let read = self.client.with_min_revision(None);
         self.send(id, Ask::Encrypt(v1::EncryptRequest { name: name.into(), plaintext, context, read })).await
     }
 
@@ -104,20 +107,20 @@ impl PipelineAsks {
         ciphertext: impl Into<Bytes>,
         context: &[(String, String)],
     ) -> Result<(), Error> {
-        let (ciphertext, context) = (ciphertext.into(), pairs(context));
-        let read = self.client.fresh_enough(None);
+        let (ciphertext, context) = (ciphertext.into(), to_context_pairs(context));
+        let read = self.client.with_min_revision(None);
         self.send(id, Ask::Decrypt(v1::DecryptRequest { name: name.into(), ciphertext, context, read, version: 0 }))
             .await
     }
 
     /// As [`Client::re_encrypt_with`].
-    pub async fn re_encrypt(&self, id: u64, mut ask: v1::ReEncryptRequest) -> Result<(), Error> {
-        ask.read = self.client.fresh_enough(ask.read);
-        self.send(id, Ask::ReEncrypt(ask)).await
+    pub async fn re_encrypt(&self, id: u64, mut request: v1::ReEncryptRequest) -> Result<(), Error> {
+        request.read = self.client.with_min_revision(request.read);
+        self.send(id, Ask::ReEncrypt(request)).await
     }
 
-    async fn send(&self, id: u64, ask: Ask) -> Result<(), Error> {
-        let sent = self.frames.send(v1::PipelineRequest { id, ask: Some(ask) }).await;
+    async fn send(&self, id: u64, request: Ask) -> Result<(), Error> {
+        let sent = self.frames.send(v1::PipelineRequest { id, ask: Some(request) }).await;
         let ended = || "the stream has ended; its answers say why".to_owned();
         sent.map_err(|_| Error::Unavailable { why: Why::Unreachable, message: ended(), tried: Vec::new() })
     }
@@ -126,18 +129,19 @@ impl PipelineAsks {
 impl PipelineAnswers {
     /// The next answer. `None` when everything was answered and the sending half was dropped. An error ends the stream.
     pub async fn next(&mut self) -> Result<Option<PipelineAnswer>, Error> {
-        let answer = self.answers.message().await.map_err(|status| Attempt::of(&status).end())?;
-        Ok(answer.map(|answer| PipelineAnswer { id: answer.id, outcome: self.came(answer.outcome) }))
+        let answer =
+            self.answers.message().await.map_err(|status| AttemptFailure::from_status(&status).into_error())?;
+        Ok(answer.map(|answer| PipelineAnswer { id: answer.id, outcome: self.decode_outcome(answer.outcome) }))
     }
 
-    fn came(&self, outcome: Option<Outcome>) -> Result<PipelineDone, Error> {
-        let (revision, done) = match outcome.ok_or_else(unanswered)? {
+    fn decode_outcome(&self, outcome: Option<Outcome>) -> Result<PipelineDone, Error> {
+        let (revision, done) = match outcome.ok_or_else(unreadable_response_error)? {
             Outcome::Encrypt(one) => (one.revision, PipelineDone::Encrypted(one)),
             Outcome::Decrypt(one) => (one.revision, PipelineDone::Decrypted(one)),
             Outcome::ReEncrypt(one) => (one.revision, PipelineDone::ReEncrypted(one)),
-            Outcome::Error(error) => return Err(Error::of_item(&error)),
+            Outcome::Error(error) => return Err(Error::from_item_error(&error)),
         };
-        self.client.saw(revision);
+        self.client.observe_revision(revision);
         Ok(done)
     }
 }

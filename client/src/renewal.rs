@@ -2,35 +2,35 @@
 
 use crate::config::Files;
 use crate::error::ConfigError;
-use crate::tls::{Credentials, credentials};
+use crate::tls::{ClientCredentials, load_credentials};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The credentials from the last reading of the files.
-pub(crate) struct Renewed {
+pub(crate) struct ReloadingCredentials {
     files: Files,
     domain: Option<String>,
-    newest: Mutex<Arc<Credentials>>,
+    newest: Mutex<Arc<ClientCredentials>>,
 }
 
-impl Renewed {
+impl ReloadingCredentials {
     /// Reads the files for the first time. All of them must be valid.
-    pub(crate) fn read_first(files: &Files, domain: Option<&str>) -> Result<Self, ConfigError> {
-        let newest = Mutex::new(Arc::new(credentials(files, domain)?));
-        Ok(Renewed { files: files.clone(), domain: domain.map(str::to_owned), newest })
+    pub(crate) fn load(files: &Files, domain: Option<&str>) -> Result<Self, ConfigError> {
+        let newest = Mutex::new(Arc::new(load_credentials(files, domain)?));
+        Ok(ReloadingCredentials { files: files.clone(), domain: domain.map(str::to_owned), newest })
     }
 
-    pub(crate) fn newest(&self) -> Arc<Credentials> {
+    pub(crate) fn current(&self) -> Arc<ClientCredentials> {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The current credentials, for a new connection. Reads the files again if a certificate has changed. While the
     /// files cannot be used, as in the middle of a renewal, the old credentials stay in use.
-    pub(crate) fn read(&self) -> Arc<Credentials> {
-        let known = self.newest();
-        if known.are_those_of(&self.files) {
+    pub(crate) fn reload_if_changed(&self) -> Arc<ClientCredentials> {
+        let known = self.current();
+        if known.match_files(&self.files) {
             return known;
         }
-        let Ok(new) = credentials(&self.files, self.domain.as_deref()) else { return known };
+        let Ok(new) = load_credentials(&self.files, self.domain.as_deref()) else { return known };
         let new = Arc::new(new);
         *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = new.clone();
         new

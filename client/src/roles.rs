@@ -1,6 +1,6 @@
 //! Roles, and denied certificates: `claviger.v1.Roles`.
 
-use crate::call::{Client, Repeat};
+use crate::call::{Client, RetryPolicy};
 use crate::error::Error;
 use bytes::Bytes;
 use claviger_proto::v1::{self, roles_client::RolesClient};
@@ -9,7 +9,7 @@ use claviger_proto::v1::{self, roles_client::RolesClient};
 impl Client {
     /// Sets the roles and keys of an identity, and replaces its earlier ones.
     pub async fn set_role(&self, role: v1::Role) -> Result<v1::SetRoleResponse, Error> {
-        self.write_role(role, None).await
+        self.send_set_role(role, None).await
     }
 
     /// As [`Client::set_role`], but refused as `stale` if the identity's roles have changed since `expected_revision`
@@ -19,34 +19,42 @@ impl Client {
         role: v1::Role,
         expected_revision: u64,
     ) -> Result<v1::SetRoleResponse, Error> {
-        self.write_role(role, Some(expected_revision)).await
+        self.send_set_role(role, Some(expected_revision)).await
     }
 
-    async fn write_role(&self, role: v1::Role, expected_revision: Option<u64>) -> Result<v1::SetRoleResponse, Error> {
-        let request_id = self.request_id(Bytes::new());
-        let ask = v1::SetRoleRequest { role: Some(role), request_id, expected_revision };
-        self.call_confirmed("Roles/SetRole", ask, |channel, ask| async move {
-            RolesClient::new(channel).set_role(ask).await
+    async fn send_set_role(
+        &self,
+        role: v1::Role,
+        expected_revision: Option<u64>,
+    ) -> Result<v1::SetRoleResponse, Error> {
+        let request_id = self.request_id_or_new(Bytes::new());
+        let request = v1::SetRoleRequest { role: Some(role), request_id, expected_revision };
+        self.call_confirmed("Roles/SetRole", request, |channel, request| async move {
+            RolesClient::new(channel).set_role(request).await
         })
         .await
     }
 
     /// The roles and keys of an identity.
     pub async fn get_role(&self, identity: &str) -> Result<v1::GetRoleResponse, Error> {
-        let ask = v1::GetRoleRequest { identity: identity.into() };
-        self.call(Repeat::Always, ask, |channel, ask| async move { RolesClient::new(channel).get_role(ask).await })
-            .await
+        let request = v1::GetRoleRequest { identity: identity.into() };
+        self.call(RetryPolicy::Always, request, |channel, request| async move {
+            RolesClient::new(channel).get_role(request).await
+        })
+        .await
     }
 
     /// One page of all roles.
-    pub async fn list_roles(&self, ask: v1::ListRolesRequest) -> Result<v1::ListRolesResponse, Error> {
-        self.call(Repeat::Always, ask, |channel, ask| async move { RolesClient::new(channel).list_roles(ask).await })
-            .await
+    pub async fn list_roles(&self, request: v1::ListRolesRequest) -> Result<v1::ListRolesResponse, Error> {
+        self.call(RetryPolicy::Always, request, |channel, request| async move {
+            RolesClient::new(channel).list_roles(request).await
+        })
+        .await
     }
 
     /// Removes all roles and keys of an identity.
     pub async fn delete_role(&self, identity: &str) -> Result<v1::DeleteRoleResponse, Error> {
-        self.erase_role(identity, None).await
+        self.send_delete_role(identity, None).await
     }
 
     /// As [`Client::delete_role`], but refused as `stale` if the identity's roles have changed since
@@ -56,18 +64,18 @@ impl Client {
         identity: &str,
         expected_revision: u64,
     ) -> Result<v1::DeleteRoleResponse, Error> {
-        self.erase_role(identity, Some(expected_revision)).await
+        self.send_delete_role(identity, Some(expected_revision)).await
     }
 
-    async fn erase_role(
+    async fn send_delete_role(
         &self,
         identity: &str,
         expected_revision: Option<u64>,
     ) -> Result<v1::DeleteRoleResponse, Error> {
-        let request_id = self.request_id(Bytes::new());
-        let ask = v1::DeleteRoleRequest { identity: identity.into(), request_id, expected_revision };
-        self.call_confirmed("Roles/DeleteRole", ask, |channel, ask| async move {
-            RolesClient::new(channel).delete_role(ask).await
+        let request_id = self.request_id_or_new(Bytes::new());
+        let request = v1::DeleteRoleRequest { identity: identity.into(), request_id, expected_revision };
+        self.call_confirmed("Roles/DeleteRole", request, |channel, request| async move {
+            RolesClient::new(channel).delete_role(request).await
         })
         .await
     }
@@ -75,29 +83,27 @@ impl Client {
     /// Denies a certificate, and renewed ones with the same key.
     pub async fn deny_certificate(&self, key_hash: [u8; 32]) -> Result<v1::DenyCertificateResponse, Error> {
         let key_hash = Bytes::copy_from_slice(&key_hash);
-        let ask = v1::DenyCertificateRequest { key_hash, request_id: self.request_id(Bytes::new()) };
-        self.call(
-            Repeat::Always,
-            ask,
-            |channel, ask| async move { RolesClient::new(channel).deny_certificate(ask).await },
-        )
+        let request = v1::DenyCertificateRequest { key_hash, request_id: self.request_id_or_new(Bytes::new()) };
+        self.call(RetryPolicy::Always, request, |channel, request| async move {
+            RolesClient::new(channel).deny_certificate(request).await
+        })
         .await
     }
 
     /// Removes the denial of a certificate.
     pub async fn allow_certificate(&self, key_hash: [u8; 32]) -> Result<v1::AllowCertificateResponse, Error> {
         let key_hash = Bytes::copy_from_slice(&key_hash);
-        let ask = v1::AllowCertificateRequest { key_hash, request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed("Roles/AllowCertificate", ask, |channel, ask| async move {
-            RolesClient::new(channel).allow_certificate(ask).await
+        let request = v1::AllowCertificateRequest { key_hash, request_id: self.request_id_or_new(Bytes::new()) };
+        self.call_confirmed("Roles/AllowCertificate", request, |channel, request| async move {
+            RolesClient::new(channel).allow_certificate(request).await
         })
         .await
     }
 
     /// The key hashes of all denied certificates.
     pub async fn denied_certificates(&self) -> Result<v1::ListDeniedCertificatesResponse, Error> {
-        let ask = v1::ListDeniedCertificatesRequest {};
-        let send = |channel, ask| async move { RolesClient::new(channel).list_denied_certificates(ask).await };
-        self.call(Repeat::Always, ask, send).await
+        let request = v1::ListDeniedCertificatesRequest {};
+        let send = |channel, request| async move { RolesClient::new(channel).list_denied_certificates(request).await };
+        self.call(RetryPolicy::Always, request, send).await
     }
 }

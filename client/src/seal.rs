@@ -1,6 +1,6 @@
 //! Initializing, opening, sealing and recovering a cluster: `claviger.v1.Seal`.
 
-use crate::call::{Client, PROOF_BYTES_MAX, Repeat};
+use crate::call::{Client, PROOF_BYTES_MAX, RetryPolicy};
 use crate::error::Error;
 use bytes::Bytes;
 use claviger_proto::v1::{self, seal_client::SealClient};
@@ -8,9 +8,9 @@ use std::time::Duration;
 use tonic::transport::Channel;
 
 /// Longest time to initialize a cluster, in milliseconds: every node writes and signs.
-const FOUNDING_MS: u64 = 60_000;
+const INITIALIZE_TIMEOUT_MS: u64 = 60_000;
 
-fn seal(channel: Channel) -> SealClient<Channel> {
+fn seal_client(channel: Channel) -> SealClient<Channel> {
     SealClient::new(channel).max_decoding_message_size(PROOF_BYTES_MAX)
 }
 
@@ -19,39 +19,54 @@ fn seal(channel: Channel) -> SealClient<Channel> {
 impl Client {
     /// The seal status of the node that answers. To ask a certain node, see [`Client::each`].
     pub async fn seal_status(&self) -> Result<v1::GetSealStatusResponse, Error> {
-        let ask = v1::GetSealStatusRequest {};
-        self.call(Repeat::Always, ask, |channel, ask| async move { seal(channel).get_seal_status(ask).await }).await
+        let request = v1::GetSealStatusRequest {};
+        self.call(RetryPolicy::Always, request, |channel, request| async move {
+            seal_client(channel).get_seal_status(request).await
+        })
+        .await
     }
 
     /// Initializes the cluster. *Once*, and only once in its life. The answer contains every custodian's share,
     /// encrypted for them. No node keeps a copy.
-    pub async fn initialize(&self, ask: v1::InitializeRequest) -> Result<v1::InitializeResponse, Error> {
-        let deadline = Duration::from_millis(FOUNDING_MS);
-        let send = |channel, ask| async move { seal(channel).initialize(ask).await };
-        self.call_for(deadline, Repeat::Unsent, ask, send).await
+    pub async fn initialize(&self, request: v1::InitializeRequest) -> Result<v1::InitializeResponse, Error> {
+        let deadline = Duration::from_millis(INITIALIZE_TIMEOUT_MS);
+        let send = |channel, request| async move { seal_client(channel).initialize(request).await };
+        self.call_with_deadline(deadline, RetryPolicy::OnlyIfUnsent, request, send).await
     }
 
     /// Removes what an interrupted initialization has left behind. *Once*.
     pub async fn abandon_initialize(&self) -> Result<v1::AbandonInitializeResponse, Error> {
-        let ask = v1::AbandonInitializeRequest {};
-        self.call(Repeat::Unsent, ask, |channel, ask| async move { seal(channel).abandon_initialize(ask).await }).await
+        let request = v1::AbandonInitializeRequest {};
+        self.call(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
+            seal_client(channel).abandon_initialize(request).await
+        })
+        .await
     }
 
     /// Begins an unseal ceremony, or returns the one that is running.
     pub async fn begin_unseal(&self) -> Result<v1::BeginUnsealResponse, Error> {
-        let ask = v1::BeginUnsealRequest {};
-        self.call(Repeat::InTurn, ask, |channel, ask| async move { seal(channel).begin_unseal(ask).await }).await
+        let request = v1::BeginUnsealRequest {};
+        self.call(RetryPolicy::Sequential, request, |channel, request| async move {
+            seal_client(channel).begin_unseal(request).await
+        })
+        .await
     }
 
     /// The progress of a ceremony.
     pub async fn ceremony(&self, id: impl Into<bytes::Bytes>) -> Result<v1::GetCeremonyResponse, Error> {
-        let ask = v1::GetCeremonyRequest { id: id.into() };
-        self.call(Repeat::Always, ask, |channel, ask| async move { seal(channel).get_ceremony(ask).await }).await
+        let request = v1::GetCeremonyRequest { id: id.into() };
+        self.call(RetryPolicy::Always, request, |channel, request| async move {
+            seal_client(channel).get_ceremony(request).await
+        })
+        .await
     }
 
     /// Submits one share, encrypted for the ceremony's one-time key. *Once*: the second time it is a duplicate.
-    pub async fn offer_share(&self, ask: v1::OfferShareRequest) -> Result<v1::OfferShareResponse, Error> {
-        self.call(Repeat::Unsent, ask, |channel, ask| async move { seal(channel).offer_share(ask).await }).await
+    pub async fn offer_share(&self, request: v1::OfferShareRequest) -> Result<v1::OfferShareResponse, Error> {
+        self.call(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
+            seal_client(channel).offer_share(request).await
+        })
+        .await
     }
 
     /// Lets a node request a mandate from its custodians, so that it can go on alone. If it has requested one already,
@@ -63,128 +78,165 @@ impl Client {
     /// As [`Client::begin_recovery`], for a node with a restored snapshot. It cannot ask the members in `unasked`
     /// whether they still run, so they must be lost for good.
     pub async fn begin_recovery_without(&self, unasked: Vec<u64>) -> Result<v1::BeginRecoveryResponse, Error> {
-        self.begin_recovery_as(v1::BeginRecoveryRequest { unasked, ..Default::default() }).await
+        self.send_begin_recovery(v1::BeginRecoveryRequest { unasked, ..Default::default() }).await
     }
 
     /// As [`Client::begin_recovery`], but only to rehearse the restore of a snapshot. Check that the mandate in the
     /// answer says so: an older release requests a real one.
     pub async fn begin_restore_rehearsal(&self) -> Result<v1::BeginRecoveryResponse, Error> {
-        self.begin_recovery_as(v1::BeginRecoveryRequest { rehearsal: true, ..Default::default() }).await
+        self.send_begin_recovery(v1::BeginRecoveryRequest { rehearsal: true, ..Default::default() }).await
     }
 
     /// As [`Client::begin_recovery`], for a node that goes on with the members in `stay` as learners. It can take 20
     /// seconds, because no member may have heard a leader for ten seconds.
     pub async fn begin_recovery_with(&self, stay: Vec<u64>) -> Result<v1::BeginRecoveryResponse, Error> {
-        self.begin_recovery_as(v1::BeginRecoveryRequest { stay, ..Default::default() }).await
+        self.send_begin_recovery(v1::BeginRecoveryRequest { stay, ..Default::default() }).await
     }
 
-    async fn begin_recovery_as(&self, ask: v1::BeginRecoveryRequest) -> Result<v1::BeginRecoveryResponse, Error> {
-        self.call(Repeat::InTurn, ask, |channel, ask| async move { seal(channel).begin_recovery(ask).await }).await
+    async fn send_begin_recovery(&self, request: v1::BeginRecoveryRequest) -> Result<v1::BeginRecoveryResponse, Error> {
+        self.call(RetryPolicy::Sequential, request, |channel, request| async move {
+            seal_client(channel).begin_recovery(request).await
+        })
+        .await
     }
 
     /// The mandate that the node requests, for the custodians who must sign it.
     pub async fn recovery(&self) -> Result<v1::GetRecoveryResponse, Error> {
-        let ask = v1::GetRecoveryRequest {};
-        self.call(Repeat::Always, ask, |channel, ask| async move { seal(channel).get_recovery(ask).await }).await
+        let request = v1::GetRecoveryRequest {};
+        self.call(RetryPolicy::Always, request, |channel, request| async move {
+            seal_client(channel).get_recovery(request).await
+        })
+        .await
     }
 
     /// Submits a custodian's signature on a mandate. *Once*: the second time it is a duplicate.
     pub async fn consent_to_recovery(
         &self,
-        ask: v1::ConsentToRecoveryRequest,
+        request: v1::ConsentToRecoveryRequest,
     ) -> Result<v1::ConsentToRecoveryResponse, Error> {
-        let send = |channel, ask| async move { seal(channel).consent_to_recovery(ask).await };
-        self.call(Repeat::Unsent, ask, send).await
+        let send = |channel, request| async move { seal_client(channel).consent_to_recovery(request).await };
+        self.call(RetryPolicy::OnlyIfUnsent, request, send).await
     }
 
     /// Replaces the root key. This needs no custodians, and the nodes go on serving.
     pub async fn rotate_root(&self) -> Result<v1::RotateRootResponse, Error> {
-        let ask = v1::RotateRootRequest { request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed_with(Repeat::InTurn, "Seal/RotateRoot", ask, |channel, ask| async move {
-            seal(channel).rotate_root(ask).await
-        })
+        let request = v1::RotateRootRequest { request_id: self.request_id_or_new(Bytes::new()) };
+        self.call_confirmed_with_policy(
+            RetryPolicy::Sequential,
+            "Seal/RotateRoot",
+            request,
+            |channel, request| async move { seal_client(channel).rotate_root(request).await },
+        )
         .await
     }
 
     /// Adds a key slot for the HSM of this node. Ask only this node, see [`Client::each`].
     pub async fn add_slot(&self, node: u64) -> Result<v1::AddSlotResponse, Error> {
-        let ask = v1::AddSlotRequest { node, request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed_with(Repeat::InTurn, "Seal/AddSlot", ask, |channel, ask| async move {
-            seal(channel).add_slot(ask).await
-        })
+        let request = v1::AddSlotRequest { node, request_id: self.request_id_or_new(Bytes::new()) };
+        self.call_confirmed_with_policy(
+            RetryPolicy::Sequential,
+            "Seal/AddSlot",
+            request,
+            |channel, request| async move { seal_client(channel).add_slot(request).await },
+        )
         .await
     }
 
     /// All key slots of the root key.
     pub async fn slots(&self) -> Result<v1::ListSlotsResponse, Error> {
-        let ask = v1::ListSlotsRequest {};
-        self.call(Repeat::Always, ask, |channel, ask| async move { seal(channel).list_slots(ask).await }).await
+        let request = v1::ListSlotsRequest {};
+        self.call(RetryPolicy::Always, request, |channel, request| async move {
+            seal_client(channel).list_slots(request).await
+        })
+        .await
     }
 
     /// Removes a key slot of this node's HSM, and replaces the root key in the remaining slots.
     pub async fn remove_slot(&self, slot: u32, node: u64) -> Result<v1::RemoveSlotResponse, Error> {
-        let ask = v1::RemoveSlotRequest { slot, node, request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed_with(Repeat::InTurn, "Seal/RemoveSlot", ask, |channel, ask| async move {
-            seal(channel).remove_slot(ask).await
-        })
+        let request = v1::RemoveSlotRequest { slot, node, request_id: self.request_id_or_new(Bytes::new()) };
+        self.call_confirmed_with_policy(
+            RetryPolicy::Sequential,
+            "Seal/RemoveSlot",
+            request,
+            |channel, request| async move { seal_client(channel).remove_slot(request).await },
+        )
         .await
     }
 
     /// Sets whether custodians and an HSM are both needed to open the cluster, or either of them.
     pub async fn require_slots(&self, both: bool) -> Result<v1::RequireSlotsResponse, Error> {
         let required = if both { v1::SlotsRequired::Both } else { v1::SlotsRequired::Either };
-        let ask = v1::RequireSlotsRequest { required: required.into(), request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed_with(Repeat::InTurn, "Seal/RequireSlots", ask, |channel, ask| async move {
-            seal(channel).require_slots(ask).await
-        })
+        let request =
+            v1::RequireSlotsRequest { required: required.into(), request_id: self.request_id_or_new(Bytes::new()) };
+        self.call_confirmed_with_policy(
+            RetryPolicy::Sequential,
+            "Seal/RequireSlots",
+            request,
+            |channel, request| async move { seal_client(channel).require_slots(request).await },
+        )
         .await
     }
 
     /// Begins a new barrier term, under which new records are sealed.
     pub async fn rotate_barrier(&self) -> Result<v1::RotateBarrierResponse, Error> {
-        let ask = v1::RotateBarrierRequest { request_id: self.request_id(Bytes::new()) };
-        self.call_confirmed_with(Repeat::InTurn, "Seal/RotateBarrier", ask, |channel, ask| async move {
-            seal(channel).rotate_barrier(ask).await
-        })
+        let request = v1::RotateBarrierRequest { request_id: self.request_id_or_new(Bytes::new()) };
+        self.call_confirmed_with_policy(
+            RetryPolicy::Sequential,
+            "Seal/RotateBarrier",
+            request,
+            |channel, request| async move { seal_client(channel).rotate_barrier(request).await },
+        )
         .await
     }
 
     /// The holders of the shares that open the cluster, and when each share was last verified.
     pub async fn shares(&self) -> Result<v1::ListSharesResponse, Error> {
-        let ask = v1::ListSharesRequest {};
-        self.call(Repeat::Always, ask, |channel, ask| async move { seal(channel).list_shares(ask).await }).await
+        let request = v1::ListSharesRequest {};
+        self.call(RetryPolicy::Always, request, |channel, request| async move {
+            seal_client(channel).list_shares(request).await
+        })
+        .await
     }
 
     /// The transcripts of what custodians have done, with their signatures.
     pub async fn transcripts(&self) -> Result<v1::ListTranscriptsResponse, Error> {
-        let send = |channel, ask| async move { seal(channel).list_transcripts(ask).await };
-        self.call(Repeat::Always, v1::ListTranscriptsRequest {}, send).await
+        let send = |channel, request| async move { seal_client(channel).list_transcripts(request).await };
+        self.call(RetryPolicy::Always, v1::ListTranscriptsRequest {}, send).await
     }
 
     /// Proves that a custodian has their share.
-    pub async fn prove_share(&self, ask: v1::ProveShareRequest) -> Result<v1::ProveShareResponse, Error> {
-        self.call(Repeat::InTurn, ask, |channel, ask| async move { seal(channel).prove_share(ask).await }).await
+    pub async fn prove_share(&self, request: v1::ProveShareRequest) -> Result<v1::ProveShareResponse, Error> {
+        self.call(RetryPolicy::Sequential, request, |channel, request| async move {
+            seal_client(channel).prove_share(request).await
+        })
+        .await
     }
 
     /// Deals new shares. *Once*: a second deal would make the shares in the first answer worthless.
-    pub async fn begin_resharing(&self, ask: v1::BeginResharingRequest) -> Result<v1::BeginResharingResponse, Error> {
-        let send = |channel, ask| async move { seal(channel).begin_resharing(ask).await };
-        self.call_confirmed_with(Repeat::Unsent, "Seal/BeginResharing", ask, send).await
+    pub async fn begin_resharing(
+        &self,
+        request: v1::BeginResharingRequest,
+    ) -> Result<v1::BeginResharingResponse, Error> {
+        let send = |channel, request| async move { seal_client(channel).begin_resharing(request).await };
+        self.call_confirmed_with_policy(RetryPolicy::OnlyIfUnsent, "Seal/BeginResharing", request, send).await
     }
 
     /// The resharing that is under way.
     pub async fn resharing(&self) -> Result<v1::GetResharingResponse, Error> {
-        let ask = v1::GetResharingRequest {};
-        self.call(Repeat::Always, ask, |channel, ask| async move { seal(channel).get_resharing(ask).await }).await
+        let request = v1::GetResharingRequest {};
+        self.call(RetryPolicy::Always, request, |channel, request| async move {
+            seal_client(channel).get_resharing(request).await
+        })
+        .await
     }
 
     /// Submits what a custodian has signed for a resharing.
     pub async fn consent_to_resharing(
         &self,
-        ask: v1::ConsentToResharingRequest,
+        request: v1::ConsentToResharingRequest,
     ) -> Result<v1::ConsentToResharingResponse, Error> {
-        let send = |channel, ask| async move { seal(channel).consent_to_resharing(ask).await };
-        self.call(Repeat::InTurn, ask, send).await
+        let send = |channel, request| async move { seal_client(channel).consent_to_resharing(request).await };
+        self.call(RetryPolicy::Sequential, request, send).await
     }
 
     /// Replaces the old shares with the new ones, although the holders in `unproven` cannot prove theirs: for a cluster
@@ -194,22 +246,28 @@ impl Client {
         resharing: impl Into<Bytes>,
         unproven: Vec<String>,
     ) -> Result<v1::ConsentToResharingResponse, Error> {
-        let request_id = self.request_id(Bytes::new());
-        let ask =
+        let request_id = self.request_id_or_new(Bytes::new());
+        let request =
             v1::ConsentToResharingRequest { resharing: resharing.into(), unproven, request_id, ..Default::default() };
-        self.consent_to_resharing(ask).await
+        self.consent_to_resharing(request).await
     }
 
     /// Seals a node. *Once*; ask only this node, see [`Client::each`].
     pub async fn seal_node(&self) -> Result<v1::SealNodeResponse, Error> {
-        let ask = v1::SealNodeRequest {};
-        self.call(Repeat::Unsent, ask, |channel, ask| async move { seal(channel).seal_node(ask).await }).await
+        let request = v1::SealNodeRequest {};
+        self.call(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
+            seal_client(channel).seal_node(request).await
+        })
+        .await
     }
 
     /// Seals every node. Repeated until a node has done it, or all nodes that were asked are sealed. To seal twice does
     /// no harm.
     pub async fn seal_all(&self) -> Result<v1::SealAllResponse, Error> {
-        let ask = v1::SealAllRequest {};
-        self.call(Repeat::InTurn, ask, |channel, ask| async move { seal(channel).seal_all(ask).await }).await
+        let request = v1::SealAllRequest {};
+        self.call(RetryPolicy::Sequential, request, |channel, request| async move {
+            seal_client(channel).seal_all(request).await
+        })
+        .await
     }
 }

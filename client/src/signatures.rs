@@ -1,6 +1,6 @@
 //! Signatures, MACs and key agreement.
 
-use crate::call::{Client, Repeat};
+use crate::call::{Client, RetryPolicy};
 use crate::error::Error;
 use bytes::Bytes;
 use claviger_proto::v1::{self, crypto_client::CryptoClient};
@@ -12,17 +12,17 @@ impl Client {
     }
 
     /// As [`Client::sign`], with a digest or your own read options.
-    pub async fn sign_with(&self, mut ask: v1::SignRequest) -> Result<v1::SignResponse, Error> {
-        ask.read = self.fresh_enough(ask.read);
-        let send = |channel, ask| async move { CryptoClient::new(channel).sign(ask).await };
-        self.call(Repeat::Always, ask, send).await
+    pub async fn sign_with(&self, mut request: v1::SignRequest) -> Result<v1::SignResponse, Error> {
+        request.read = self.with_min_revision(request.read);
+        let send = |channel, request| async move { CryptoClient::new(channel).sign(request).await };
+        self.call(RetryPolicy::Always, request, send).await
     }
 
     /// As [`Client::sign_with`], with an older version than the primary one, or in the form of a JWT.
-    pub async fn sign_version(&self, mut ask: v1::SignVersionRequest) -> Result<v1::SignResponse, Error> {
-        ask.read = self.fresh_enough(ask.read);
-        let send = |channel, ask| async move { CryptoClient::new(channel).sign_version(ask).await };
-        self.call(Repeat::Always, ask, send).await
+    pub async fn sign_version(&self, mut request: v1::SignVersionRequest) -> Result<v1::SignResponse, Error> {
+        request.read = self.with_min_revision(request.read);
+        let send = |channel, request| async move { CryptoClient::new(channel).sign_version(request).await };
+        self.call(RetryPolicy::Always, request, send).await
     }
 
     /// Succeeds only if `version`, or the primary one for 0, has made the signature. Else the reason is `bad_signature`.
@@ -38,10 +38,10 @@ impl Client {
     }
 
     /// As [`Client::verify`], with a digest or your own read options.
-    pub async fn verify_with(&self, mut ask: v1::VerifyRequest) -> Result<v1::VerifyResponse, Error> {
-        ask.read = self.fresh_enough(ask.read);
-        let send = |channel, ask| async move { CryptoClient::new(channel).verify(ask).await };
-        self.call(Repeat::Always, ask, send).await
+    pub async fn verify_with(&self, mut request: v1::VerifyRequest) -> Result<v1::VerifyResponse, Error> {
+        request.read = self.with_min_revision(request.read);
+        let send = |channel, request| async move { CryptoClient::new(channel).verify(request).await };
+        self.call(RetryPolicy::Always, request, send).await
     }
 
     /// The shared secret of an encapsulation, or for ECDH of the other party's public key. Version 0 is the primary one.
@@ -51,14 +51,14 @@ impl Client {
         version: u32,
         ciphertext: impl Into<Bytes>,
     ) -> Result<v1::DecapsulateResponse, Error> {
-        let ask = v1::DecapsulateRequest {
+        let request = v1::DecapsulateRequest {
             name: name.into(),
             version,
             ciphertext: ciphertext.into(),
-            read: self.fresh_enough(None),
+            read: self.with_min_revision(None),
         };
-        let send = |channel, ask| async move { CryptoClient::new(channel).decapsulate(ask).await };
-        self.call(Repeat::Always, ask, send).await
+        let send = |channel, request| async move { CryptoClient::new(channel).decapsulate(request).await };
+        self.call(RetryPolicy::Always, request, send).await
     }
 }
 
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_numbers_of_ecdsa_get_the_width_of_the_curve() {
+    fn jws_signature_pads_r_and_s_to_curve_width() {
         let der = [&[0x30, 38, 2, 33, 0][..], &[0xff; 32], &[2, 1, 7]].concat();
         let convert = |der: &[u8]| jws_signature(v1::Algorithm::EcSignP256Sha256, der);
         assert_eq!(convert(&der), Some([&[0xff; 32][..], &[0; 31], &[7]].concat()));

@@ -1,8 +1,8 @@
 //! The state of the cluster as a file.
 
-use crate::call::{Client, Repeat};
-use crate::dated::Dated;
-use crate::error::{Attempt, Error};
+use crate::call::{Client, RetryPolicy};
+use crate::error::{AttemptFailure, Error};
+use crate::revision::HasRevision;
 use bytes::Bytes;
 use claviger_proto::v1::{self, cluster_client::ClusterClient};
 use std::io;
@@ -17,7 +17,7 @@ use tonic::{Response, Status, Streaming, transport::Channel};
 /// The pieces of a snapshot as they arrive. Dropping it ends the call.
 pub struct SnapshotPieces(Streaming<v1::SaveSnapshotResponse>);
 
-impl Dated for SnapshotPieces {
+impl HasRevision for SnapshotPieces {
     fn revision(&self) -> u64 {
         0
     }
@@ -27,7 +27,7 @@ impl SnapshotPieces {
     /// The next bytes of the file; `None` at the end of the stream. The file itself shows whether it is complete. A
     /// broken stream is not resumed: another node would send another file.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let message = self.0.message().await.map_err(|status| Attempt::of(&status).end())?;
+        let message = self.0.message().await.map_err(|status| AttemptFailure::from_status(&status).into_error())?;
         Ok(message.map(|piece| piece.data))
     }
 }
@@ -38,10 +38,10 @@ impl Client {
     ///
     /// The deadline applies only to opening the stream, which can then take any time.
     pub async fn save_snapshot(&self) -> Result<SnapshotPieces, Error> {
-        let send = |channel: Channel, ask: tonic::Request<v1::SaveSnapshotRequest>| async move {
-            Ok(ClusterClient::new(channel).save_snapshot(ask.into_inner()).await?.map(SnapshotPieces))
+        let send = |channel: Channel, request: tonic::Request<v1::SaveSnapshotRequest>| async move {
+            Ok(ClusterClient::new(channel).save_snapshot(request.into_inner()).await?.map(SnapshotPieces))
         };
-        self.call(Repeat::Always, v1::SaveSnapshotRequest {}, send).await
+        self.call(RetryPolicy::Always, v1::SaveSnapshotRequest {}, send).await
     }
 }
 
@@ -50,7 +50,7 @@ const PIECES_WAITING_MAX: usize = 4;
 /// Longest time for a whole snapshot.
 const RESTORE_WAIT: Duration = Duration::from_secs(3_600);
 
-impl Dated for v1::RestoreSnapshotResponse {
+impl HasRevision for v1::RestoreSnapshotResponse {
     /// The snapshot's revision does not count: it belongs to an old generation, and the next one may not have reached
     /// it yet.
     fn revision(&self) -> u64 {
@@ -70,31 +70,31 @@ impl Client {
             let pieces = pieces.lock().ok().and_then(|mut pieces| pieces.take());
             async move {
                 let pieces = pieces.ok_or_else(|| Status::aborted("the pieces have been sent"))?;
-                give(channel, pieces).await
+                upload_snapshot(channel, pieces).await
             }
         };
-        self.call_for(RESTORE_WAIT, Repeat::Unsent, (), send).await
+        self.call_with_deadline(RESTORE_WAIT, RetryPolicy::OnlyIfUnsent, (), send).await
     }
 }
 
 /// Sends all pieces, and waits for the answer. If a piece cannot be read, the call is cancelled instead of closed, so
 /// that the node does not mistake a partial snapshot for a complete one.
-async fn give(
+async fn upload_snapshot(
     channel: Channel,
     pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
 ) -> Result<Response<v1::RestoreSnapshotResponse>, Status> {
     let (frames, waiting) = mpsc::channel(PIECES_WAITING_MAX);
     let mut client = ClusterClient::new(channel);
     let mut answer = Box::pin(client.restore_snapshot(ReceiverStream::new(waiting)));
-    let mut sending = pin!(feed(pieces, frames));
+    let mut sending = pin!(send_pieces(pieces, frames));
     tokio::select! {
         biased;
         answer = &mut answer => answer,
         sent = &mut sending => match sent {
-            Err(unread) => {
+            Err(error) => {
                 // Cancels the call first: dropping the sending half would end the stream as if it were complete.
                 drop(answer);
-                Err(Status::data_loss(unread.cause.to_string()))
+                Err(Status::data_loss(error.cause.to_string()))
             }
             Ok(()) => answer.await,
         },
@@ -102,21 +102,21 @@ async fn give(
 }
 
 /// Why reading failed. Keeps the sending half, because dropping it would end the stream as if it were complete.
-struct Unread {
+struct SnapshotReadError {
     cause: io::Error,
     _frames: mpsc::Sender<v1::RestoreSnapshotRequest>,
 }
 
 /// Sends all pieces, or those before one that cannot be read.
-async fn feed(
+async fn send_pieces(
     pieces: impl Stream<Item = io::Result<Bytes>>,
     frames: mpsc::Sender<v1::RestoreSnapshotRequest>,
-) -> Result<(), Unread> {
+) -> Result<(), SnapshotReadError> {
     let mut pieces = pin!(pieces);
     while let Some(piece) = pieces.next().await {
         let data = match piece {
             Ok(data) => data,
-            Err(cause) => return Err(Unread { cause, _frames: frames }),
+            Err(cause) => return Err(SnapshotReadError { cause, _frames: frames }),
         };
         if frames.send(v1::RestoreSnapshotRequest { data }).await.is_err() {
             // The node accepts no more. Its answer says why.

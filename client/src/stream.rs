@@ -1,10 +1,10 @@
 //! Files and pipes of any size: encrypted here with a message key (`chunks.rs`), or by nodes of older releases.
 
-use crate::call::{Client, Repeat};
-use crate::chunks::{ChunkCipher, is_known};
-use crate::crypto::pairs;
-use crate::dated::Dated;
-use crate::error::{Attempt, Error};
+use crate::call::{Client, RetryPolicy};
+use crate::chunks::{ChunkCipher, is_known_format};
+use crate::crypto::to_context_pairs;
+use crate::error::{AttemptFailure, Error};
+use crate::revision::HasRevision;
 use bytes::{Bytes, BytesMut};
 use claviger_proto::v1::crypto_client::CryptoClient;
 use claviger_proto::v1::{
@@ -82,12 +82,12 @@ impl Client {
         from: impl AsyncRead + Unpin,
         to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
-        let Some(made) = self.new_message_key(name, context).await.map_err(StreamError::NotBegun)? else {
+        let Some(key) = self.new_message_key(name, context).await.map_err(StreamError::NotBegun)? else {
             return self.encrypt_at_node(name, context, from, to).await;
         };
-        let cipher = ChunkCipher::new(&made.header, &made.message_key, &made.associated_data);
-        let cipher = cipher.ok_or_else(|| StreamError::NotBegun(unknown()))?;
-        cipher.seal(&made.header, made.version, from, to).await
+        let cipher = ChunkCipher::new(&key.header, &key.message_key, &key.associated_data);
+        let cipher = cipher.ok_or_else(|| StreamError::NotBegun(unknown_format_error()))?;
+        cipher.seal(&key.header, key.version, from, to).await
     }
 
     /// Requests a message key. Nodes of 0.2.0 have only `GenerateMessageKey`. Returns `None` for nodes of 0.1.0, which
@@ -97,11 +97,16 @@ impl Client {
         name: &str,
         context: &[(String, String)],
     ) -> Result<Option<v1::GenerateMessageKeyResponse>, Error> {
-        let ask =
-            v1::GenerateFileKeyRequest { name: name.into(), context: pairs(context), read: self.fresh_enough(None) };
-        let send = |channel, ask| async move { known(CryptoClient::new(channel).generate_file_key(ask).await) };
-        if let Some(made) = self.call(Repeat::Always, ask.clone(), send).await? {
-            let v1::GenerateFileKeyResponse { header, message_key, associated_data, version, revision } = made;
+        let request = v1::GenerateFileKeyRequest {
+            name: name.into(),
+            context: to_context_pairs(context),
+            read: self.with_min_revision(None),
+        };
+        let send = |channel, request| async move {
+            none_if_unimplemented(CryptoClient::new(channel).generate_file_key(request).await)
+        };
+        if let Some(key) = self.call(RetryPolicy::Always, request.clone(), send).await? {
+            let v1::GenerateFileKeyResponse { header, message_key, associated_data, version, revision } = key;
             return Ok(Some(v1::GenerateMessageKeyResponse {
                 header,
                 message_key,
@@ -110,9 +115,12 @@ impl Client {
                 revision,
             }));
         }
-        let ask = v1::GenerateMessageKeyRequest { name: ask.name, context: ask.context, read: ask.read };
-        let send = |channel, ask| async move { known(CryptoClient::new(channel).generate_message_key(ask).await) };
-        self.call(Repeat::Always, ask, send).await
+        let request =
+            v1::GenerateMessageKeyRequest { name: request.name, context: request.context, read: request.read };
+        let send = |channel, request| async move {
+            none_if_unimplemented(CryptoClient::new(channel).generate_message_key(request).await)
+        };
+        self.call(RetryPolicy::Always, request, send).await
     }
 
     async fn encrypt_at_node(
@@ -122,16 +130,23 @@ impl Client {
         from: impl AsyncRead + Unpin,
         to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
-        let start =
-            v1::EncryptStreamStart { name: name.into(), context: pairs(context), min_revision: self.revision() };
-        let part = Some(to_seal::Part::Start(start));
-        let ask = v1::EncryptStreamRequest { part };
-        let open = |channel, ask: Request<v1::EncryptStreamRequest>| async move {
-            open(ask, |frames| async move { CryptoClient::new(channel).encrypt_stream(frames).await }).await
+        let start = v1::EncryptStreamStart {
+            name: name.into(),
+            context: to_context_pairs(context),
+            min_revision: self.revision(),
         };
-        let ends = self.call(Repeat::Always, ask, open).await.map_err(StreamError::NotBegun)?;
+        let part = Some(to_seal::Part::Start(start));
+        let request = v1::EncryptStreamRequest { part };
+        let open = |channel, request: Request<v1::EncryptStreamRequest>| async move {
+            open_with_first_frame(
+                request,
+                |frames| async move { CryptoClient::new(channel).encrypt_stream(frames).await },
+            )
+            .await
+        };
+        let ends = self.call(RetryPolicy::Always, request, open).await.map_err(StreamError::NotBegun)?;
         let frame = |bytes| v1::EncryptStreamRequest { part: Some(to_seal::Part::Plaintext(bytes)) };
-        self.pass(ends, frame, from, to).await
+        self.pump_stream(ends, frame, from, to).await
     }
 
     /// Decrypts the output of [`Client::encrypt_stream`] into `to`, with the same key and context.
@@ -146,48 +161,57 @@ impl Client {
         mut from: impl AsyncRead + Unpin,
         to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
-        let header = first(&mut from, STREAM_HEADER_BYTES).await.map_err(StreamError::Read)?;
-        let (name, context, read) = (name.to_owned(), pairs(context), self.fresh_enough(None));
-        let ask =
+        let header = read_up_to(&mut from, STREAM_HEADER_BYTES).await.map_err(StreamError::Read)?;
+        let (name, context, read) = (name.to_owned(), to_context_pairs(context), self.with_min_revision(None));
+        let request =
             v1::OpenMessageKeyRequest { name: name.clone(), context: context.clone(), header: header.clone(), read };
-        let send = |channel, ask| async move { known(CryptoClient::new(channel).open_message_key(ask).await) };
+        let send = |channel, request| async move {
+            none_if_unimplemented(CryptoClient::new(channel).open_message_key(request).await)
+        };
         // A node may know newer formats, and says best what is wrong with others.
-        let made = match is_known(&header) {
-            true => self.call(Repeat::Always, ask, send).await.map_err(StreamError::NotBegun)?,
+        let key = match is_known_format(&header) {
+            true => self.call(RetryPolicy::Always, request, send).await.map_err(StreamError::NotBegun)?,
             false => None,
         };
-        if let Some(made) = made {
-            let cipher = ChunkCipher::new(&header, &made.message_key, &made.associated_data);
-            return cipher.ok_or_else(|| StreamError::NotBegun(unknown()))?.open(made.version, from, to).await;
+        if let Some(key) = key {
+            let cipher = ChunkCipher::new(&header, &key.message_key, &key.associated_data);
+            return cipher
+                .ok_or_else(|| StreamError::NotBegun(unknown_format_error()))?
+                .open(key.version, from, to)
+                .await;
         }
         let start = v1::DecryptStreamStart { name, context, header, min_revision: self.revision() };
-        let ask = v1::DecryptStreamRequest { part: Some(to_open::Part::Start(start)) };
-        let open = |channel, ask: Request<v1::DecryptStreamRequest>| async move {
-            open(ask, |frames| async move { CryptoClient::new(channel).decrypt_stream(frames).await }).await
+        let request = v1::DecryptStreamRequest { part: Some(to_open::Part::Start(start)) };
+        let open = |channel, request: Request<v1::DecryptStreamRequest>| async move {
+            open_with_first_frame(
+                request,
+                |frames| async move { CryptoClient::new(channel).decrypt_stream(frames).await },
+            )
+            .await
         };
-        let ends = self.call(Repeat::Always, ask, open).await.map_err(StreamError::NotBegun)?;
+        let ends = self.call(RetryPolicy::Always, request, open).await.map_err(StreamError::NotBegun)?;
         let frame = |bytes| v1::DecryptStreamRequest { part: Some(to_open::Part::Ciphertext(bytes)) };
-        self.pass(ends, frame, from, to).await
+        self.pump_stream(ends, frame, from, to).await
     }
 
     /// Sends all of `from`, and writes all answers at the same time.
-    async fn pass<Frame, Answer: Part>(
+    async fn pump_stream<Frame, Answer: IntoResponsePart>(
         &self,
-        Ends { frames, answers }: Ends<Frame, Answer>,
+        StreamHalves { frames, answers }: StreamHalves<Frame, Answer>,
         frame: impl Fn(Bytes) -> Frame,
         from: impl AsyncRead + Unpin,
         to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
-        let mut begun = Begun { version: 0, written_bytes: 0 };
-        let mut receiving = Box::pin(self.receive(answers, to, &mut begun));
-        let mut sending = Box::pin(send(from, frames, frame));
+        let mut progress = StreamProgress { version: 0, written_bytes: 0 };
+        let mut receiving = Box::pin(self.receive_output(answers, to, &mut progress));
+        let mut sending = Box::pin(send_input(from, frames, frame));
         let sent = tokio::select! {
             biased;
             // The stream ended before the node had received everything: it refused, or it is not a node of ours.
-            came = &mut receiving => return came.and_then(|_| Err(too_early())),
+            result = &mut receiving => return result.and_then(|_| Err(ended_early_error())),
             sent = &mut sending => sent,
         };
-        if let Err(Unread { cause, frames }) = sent {
+        if let Err(InputReadError { cause, frames }) = sent {
             // Drop the receiving half first, to cancel the call. Otherwise the node would mistake the partial input for
             // a complete one.
             drop(receiving);
@@ -197,115 +221,116 @@ impl Client {
         receiving.await
     }
 
-    async fn receive<Answer: Part>(
+    async fn receive_output<Answer: IntoResponsePart>(
         &self,
         mut answers: Streaming<Answer>,
         mut to: impl AsyncWrite + Unpin,
-        begun: &mut Begun,
+        progress: &mut StreamProgress,
     ) -> Result<StreamDone, StreamError> {
         loop {
-            let written_bytes = begun.written_bytes;
+            let written_bytes = progress.written_bytes;
             let midway = |error| StreamError::Midway { error, written_bytes };
-            let answer = answers.message().await.map_err(|status| midway(Attempt::of(&status).end()))?;
+            let answer =
+                answers.message().await.map_err(|status| midway(AttemptFailure::from_status(&status).into_error()))?;
             let Some(answer) = answer else { break };
-            let bytes = match answer.part().ok_or_else(|| midway(unknown()))? {
-                Came::Started { version, revision, header } => {
-                    self.saw(revision);
-                    begun.version = version;
+            let bytes = match answer.into_part().ok_or_else(|| midway(unknown_format_error()))? {
+                ResponsePart::Started { version, revision, header } => {
+                    self.observe_revision(revision);
+                    progress.version = version;
                     header
                 }
-                Came::Bytes(bytes) => bytes,
+                ResponsePart::Bytes(bytes) => bytes,
             };
             to.write_all(&bytes).await.map_err(StreamError::Write)?;
-            begun.written_bytes += bytes.len() as u64;
+            progress.written_bytes += bytes.len() as u64;
         }
         to.flush().await.map_err(StreamError::Write)?;
-        let Begun { version, written_bytes } = *begun;
+        let StreamProgress { version, written_bytes } = *progress;
         Ok(StreamDone { version, written_bytes })
     }
 }
 
 /// The progress of a stream.
-struct Begun {
+struct StreamProgress {
     version: u32,
     written_bytes: u64,
 }
 
 /// Both ends of a new stream.
-struct Ends<Frame, Answer> {
+struct StreamHalves<Frame, Answer> {
     frames: mpsc::Sender<Frame>,
     answers: Streaming<Answer>,
 }
 
-impl<Frame, Answer> Dated for Ends<Frame, Answer> {
+impl<Frame, Answer> HasRevision for StreamHalves<Frame, Answer> {
     fn revision(&self) -> u64 {
         0
     }
 }
 
 /// The contents of an answer.
-enum Came {
+enum ResponsePart {
     Started { version: u32, revision: u64, header: Bytes },
     Bytes(Bytes),
 }
 
-trait Part {
-    fn part(self) -> Option<Came>;
+trait IntoResponsePart {
+    fn into_part(self) -> Option<ResponsePart>;
 }
 
-impl Part for v1::EncryptStreamResponse {
-    fn part(self) -> Option<Came> {
+impl IntoResponsePart for v1::EncryptStreamResponse {
+    fn into_part(self) -> Option<ResponsePart> {
         Some(match self.part? {
             sealed::Part::Started(v1::EncryptStreamStarted { header, version, revision }) => {
-                Came::Started { version, revision, header }
+                ResponsePart::Started { version, revision, header }
             }
-            sealed::Part::Ciphertext(bytes) => Came::Bytes(bytes),
+            sealed::Part::Ciphertext(bytes) => ResponsePart::Bytes(bytes),
         })
     }
 }
 
-impl Part for v1::DecryptStreamResponse {
-    fn part(self) -> Option<Came> {
+impl IntoResponsePart for v1::DecryptStreamResponse {
+    fn into_part(self) -> Option<ResponsePart> {
         Some(match self.part? {
             opened::Part::Started(v1::DecryptStreamStarted { version, revision }) => {
-                Came::Started { version, revision, header: Bytes::new() }
+                ResponsePart::Started { version, revision, header: Bytes::new() }
             }
-            opened::Part::Plaintext(bytes) => Came::Bytes(bytes),
+            opened::Part::Plaintext(bytes) => ResponsePart::Bytes(bytes),
         })
     }
 }
 
 /// Opens a stream with its first frame. The server gets no deadline, because the stream may take long.
-async fn open<Frame, Answer, Called>(
-    ask: Request<Frame>,
+async fn open_with_first_frame<Frame, Answer, Called>(
+    request: Request<Frame>,
     call: impl FnOnce(ReceiverStream<Frame>) -> Called,
-) -> Result<Response<Ends<Frame, Answer>>, Status>
+) -> Result<Response<StreamHalves<Frame, Answer>>, Status>
 where
     Called: Future<Output = Result<Response<Streaming<Answer>>, Status>>,
 {
     let (frames, waiting) = mpsc::channel(PIECES_WAITING_MAX);
-    frames.try_send(ask.into_inner()).map_err(|_| Status::internal("there is room for the first"))?;
+    frames.try_send(request.into_inner()).map_err(|_| Status::internal("there is room for the first"))?;
     let answers = call(ReceiverStream::new(waiting)).await?;
-    Ok(answers.map(|answers| Ends { frames, answers }))
+    Ok(answers.map(|answers| StreamHalves { frames, answers }))
 }
 
 /// Why reading the input failed. Keeps the sending half, because dropping it would end the stream as if it were
 /// complete.
-struct Unread<Frame> {
+struct InputReadError<Frame> {
     cause: io::Error,
     frames: mpsc::Sender<Frame>,
 }
 
 /// Sends all of `from`, then closes the sending half. If the node accepts no more, its answers say why.
-async fn send<Frame>(
+async fn send_input<Frame>(
     mut from: impl AsyncRead + Unpin,
     frames: mpsc::Sender<Frame>,
     frame: impl Fn(Bytes) -> Frame,
-) -> Result<(), Unread<Frame>> {
+) -> Result<(), InputReadError<Frame>> {
     loop {
-        let piece = match first(&mut from, PIECE_BYTES).await {
+        let piece = match read_up_to(&mut from, PIECE_BYTES).await {
             Ok(piece) => piece,
-            Err(cause) => return Err(Unread { cause, frames }),
+            Err(cause) => return Err(InputReadError { cause, frames }),
         };
         if piece.is_empty() {
             return Ok(());
@@ -318,7 +343,7 @@ async fn send<Frame>(
 }
 
 /// The next `bytes_max` bytes, or what is left.
-async fn first(from: &mut (impl AsyncRead + Unpin), bytes_max: usize) -> io::Result<Bytes> {
+async fn read_up_to(from: &mut (impl AsyncRead + Unpin), bytes_max: usize) -> io::Result<Bytes> {
     let mut piece = BytesMut::with_capacity(bytes_max);
     let mut rest = from.take(bytes_max as u64);
     while piece.len() < bytes_max && rest.read_buf(&mut piece).await? > 0 {}
@@ -326,18 +351,18 @@ async fn first(from: &mut (impl AsyncRead + Unpin), bytes_max: usize) -> io::Res
 }
 
 /// None from a node whose release does not know the call.
-fn known<T>(answer: Result<Response<T>, Status>) -> Result<Response<Option<T>>, Status> {
+fn none_if_unimplemented<T>(answer: Result<Response<T>, Status>) -> Result<Response<Option<T>>, Status> {
     match answer {
         Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
         answer => answer.map(|answer| answer.map(Some)),
     }
 }
 
-fn too_early() -> StreamError {
+fn ended_early_error() -> StreamError {
     let message = "the node ended the stream before it had received everything".into();
     StreamError::Midway { error: Error::Broken { message }, written_bytes: 0 }
 }
 
-fn unknown() -> Error {
+fn unknown_format_error() -> Error {
     Error::Broken { message: "this release of the client cannot read the node's answer".into() }
 }

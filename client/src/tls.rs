@@ -55,7 +55,7 @@ impl fmt::Display for Refusal {
 impl std::error::Error for Refusal {}
 
 /// The caller's identity, and the configuration of every handshake.
-pub(crate) struct Credentials {
+pub(crate) struct ClientCredentials {
     pub(crate) config: Arc<ClientConfig>,
     /// The only URI in the caller's certificate.
     pub(crate) identity: String,
@@ -64,27 +64,28 @@ pub(crate) struct Credentials {
     read: [Vec<CertificateDer<'static>>; 2],
 }
 
-impl Credentials {
+impl ClientCredentials {
     /// Whether the files still have the same certificates. The key is not compared, because a new key needs a new
     /// certificate.
-    pub(crate) fn are_those_of(&self, files: &Files) -> bool {
-        let same = |path: &Path, read: &Vec<CertificateDer<'static>>| certificates(path).is_ok_and(|now| now == *read);
+    pub(crate) fn match_files(&self, files: &Files) -> bool {
+        let same =
+            |path: &Path, read: &Vec<CertificateDer<'static>>| read_certificates(path).is_ok_and(|now| now == *read);
         same(&files.cert, &self.read[0]) && same(&files.ca, &self.read[1])
     }
 }
 
 /// Reads the files, and makes the configuration of every handshake.
-pub(crate) fn credentials(files: &Files, domain: Option<&str>) -> Result<Credentials, ConfigError> {
-    let (chain, authorities) = (certificates(&files.cert)?, certificates(&files.ca)?);
+pub(crate) fn load_credentials(files: &Files, domain: Option<&str>) -> Result<ClientCredentials, ConfigError> {
+    let (chain, authorities) = (read_certificates(&files.cert)?, read_certificates(&files.ca)?);
     let read = [chain.clone(), authorities.clone()];
-    let identity = one_uri(&chain[0]).map_err(|_| match is_authority(&chain[0]) {
+    let identity = single_uri(&chain[0]).map_err(|_| match is_authority(&chain[0]) {
         true => ConfigError::Unreadable(files.cert.clone(), AUTHORITY_FIRST.into()),
         false => ConfigError::NoIdentity(files.cert.clone()),
     })?;
     let own = OwnCertificate::new(files.cert.clone(), &chain[0]);
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = NodeVerifier {
-        roots: roots(&files.ca, authorities)?,
+        roots: root_store(&files.ca, authorities)?,
         provider: provider.clone(),
         domain: domain.map(str::to_owned),
     };
@@ -93,13 +94,13 @@ pub(crate) fn credentials(files: &Files, domain: Option<&str>) -> Result<Credent
         .expect("aws-lc-rs speaks TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_auth_cert(chain, private_key(&files.key)?)
+        .with_client_auth_cert(chain, read_private_key(&files.key)?)
         .map_err(|_| ConfigError::KeyMismatch(files.key.clone()))?;
     config.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(Credentials { config: Arc::new(config), identity, own, read })
+    Ok(ClientCredentials { config: Arc::new(config), identity, own, read })
 }
 
-fn roots(path: &Path, authorities: Vec<CertificateDer<'static>>) -> Result<RootCertStore, ConfigError> {
+fn root_store(path: &Path, authorities: Vec<CertificateDer<'static>>) -> Result<RootCertStore, ConfigError> {
     let mut store = RootCertStore::empty();
     for certificate in authorities {
         store.add(certificate).map_err(|_| ConfigError::NotPem(path.into(), "usable CA certificate"))?;
@@ -108,21 +109,21 @@ fn roots(path: &Path, authorities: Vec<CertificateDer<'static>>) -> Result<RootC
 }
 
 /// All certificates of a file: at least one.
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
-    let chain = pem_file::certificates(&bytes_of(path)?);
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+    let chain = pem_file::parse_certificates(&read_pem_file(path)?);
     chain.filter(|c| !c.is_empty()).ok_or_else(|| ConfigError::NotPem(path.into(), "certificate"))
 }
 
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> {
-    let about = fs::metadata(path).map_err(|e| ConfigError::Unreadable(path.into(), e.to_string()))?;
-    if is_too_open(path, &about) {
+fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> {
+    let metadata = fs::metadata(path).map_err(|e| ConfigError::Unreadable(path.into(), e.to_string()))?;
+    if is_too_open(path, &metadata) {
         return Err(ConfigError::KeyTooOpen(path.into()));
     }
-    pem_file::private_key(&bytes_of(path)?).map_err(|wanted| ConfigError::NotPem(path.into(), wanted))
+    pem_file::parse_private_key(&read_pem_file(path)?).map_err(|wanted| ConfigError::NotPem(path.into(), wanted))
 }
 
-fn bytes_of(path: &Path) -> Result<Vec<u8>, ConfigError> {
-    let unreadable = |why: String| ConfigError::Unreadable(path.into(), why);
+fn read_pem_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
+    let unreadable = |reason: String| ConfigError::Unreadable(path.into(), reason);
     let length = fs::metadata(path).map_err(|e| unreadable(e.to_string()))?.len();
     if length > PEM_BYTES_MAX {
         return Err(unreadable("longer than any certificate or key".into()));
@@ -135,7 +136,7 @@ fn is_authority(der: &CertificateDer<'_>) -> bool {
 }
 
 /// The only URI among a certificate's alternative names (RFC 5280 §4.2.1.6).
-fn one_uri(der: &CertificateDer<'_>) -> Result<String, Refusal> {
+fn single_uri(der: &CertificateDer<'_>) -> Result<String, Refusal> {
     let fields = CertificateFields::from_der(der).ok_or(Refusal::NotOneUri)?;
     let mut uris = fields.uris();
     match (uris.next(), uris.next()) {
@@ -145,7 +146,7 @@ fn one_uri(der: &CertificateDer<'_>) -> Result<String, Refusal> {
 }
 
 /// Parses `spiffe://<domain>/claviger/node/<number>` exactly: the number has no leading zero.
-fn node_identity(uri: &str) -> Result<NodeIdentity, Refusal> {
+fn parse_node_identity(uri: &str) -> Result<NodeIdentity, Refusal> {
     let parts: Vec<&str> = uri.strip_prefix("spiffe://").ok_or(Refusal::NotANode)?.split('/').collect();
     let [domain, "claviger", "node", number] = parts[..] else { return Err(Refusal::NotANode) };
     let node: u64 = number.parse().map_err(|_| Refusal::NotANode)?;
@@ -164,8 +165,8 @@ struct NodeVerifier {
 }
 
 impl NodeVerifier {
-    fn node(&self, end_entity: &CertificateDer<'_>) -> Result<NodeIdentity, Refusal> {
-        let node = node_identity(&one_uri(end_entity)?)?;
+    fn verify_node_identity(&self, end_entity: &CertificateDer<'_>) -> Result<NodeIdentity, Refusal> {
+        let node = parse_node_identity(&single_uri(end_entity)?)?;
         let same = self.domain.as_ref().is_none_or(|domain| *domain == node.domain);
         if same { Ok(node) } else { Err(Refusal::OtherDomain) }
     }
@@ -183,7 +184,8 @@ impl ServerCertVerifier for NodeVerifier {
         let certificate = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&certificate, &self.roots, intermediates, now, algorithms)?;
-        self.node(end_entity).map_err(|why| CertificateError::Other(OtherError(Arc::new(why))))?;
+        self.verify_node_identity(end_entity)
+            .map_err(|refusal| CertificateError::Other(OtherError(Arc::new(refusal))))?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -215,8 +217,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_uris_that_are_not_exactly_a_nodes() {
-        let good = node_identity("spiffe://example.org/claviger/node/3").unwrap();
+    fn refuses_malformed_node_uris() {
+        let good = parse_node_identity("spiffe://example.org/claviger/node/3").unwrap();
         assert_eq!(good, NodeIdentity { domain: "example.org".into(), node: 3 });
         for bad in [
             "spiffe://example.org/claviger/service/3",
@@ -227,7 +229,7 @@ mod tests {
             "https://example.org/claviger/node/3",
             "spiffe://example.org/claviger/node/",
         ] {
-            assert_eq!(node_identity(bad), Err(Refusal::NotANode), "{bad}");
+            assert_eq!(parse_node_identity(bad), Err(Refusal::NotANode), "{bad}");
         }
     }
 }

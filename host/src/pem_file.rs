@@ -7,7 +7,7 @@ const BEGIN: &[u8] = b"-----BEGIN ";
 const ENCRYPTED: [&[u8]; 2] = [b"-----BEGIN ENCRYPTED PRIVATE KEY", b"Proc-Type: 4,ENCRYPTED"];
 
 /// All certificates of a file, in order. None if one of them is damaged.
-pub fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+pub fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     // The parser looks for a certificate only at the beginning of a line.
     let mut lines = Vec::with_capacity(pem.len() + BEGIN.len());
     for (at, byte) in pem.iter().enumerate() {
@@ -20,7 +20,7 @@ pub fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
 }
 
 /// The first private key of a file, or what the file lacks.
-pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
+pub fn parse_private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
     let finds = |part: &[u8]| pem.windows(part.len()).position(|window| window == part);
     let begin = finds(BEGIN).unwrap_or(0);
     PrivateKeyDer::from_pem_slice(&pem[begin..]).map_err(|_| {
@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn certificates_are_found_however_they_were_joined() {
-        let count = |text: String| certificates(text.as_bytes()).map(|all| all.len());
+        let count = |text: String| parse_certificates(text.as_bytes()).map(|all| all.len());
         for between in ["\n", "", "\r\n", "\n\u{feff}", "\nsubject: /CN=x\n"] {
             assert_eq!(count(format!("\u{feff}{ONE}{between}{ONE}")), Some(2), "{between:?}");
         }
@@ -48,9 +48,9 @@ mod tests {
 
     #[test]
     fn a_key_with_a_passphrase_is_named_as_such() {
-        assert!(private_key(format!("\u{feff}{KEY}\n").as_bytes()).is_ok());
-        assert_eq!(private_key(ONE.as_bytes()), Err("private key"));
+        assert!(parse_private_key(format!("\u{feff}{KEY}\n").as_bytes()).is_ok());
+        assert_eq!(parse_private_key(ONE.as_bytes()), Err("private key"));
         let encrypted = KEY.replace("PRIVATE", "ENCRYPTED PRIVATE");
-        assert_eq!(private_key(encrypted.as_bytes()), Err("private key without a passphrase"));
+        assert_eq!(parse_private_key(encrypted.as_bytes()), Err("private key without a passphrase"));
     }
 }

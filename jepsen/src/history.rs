@@ -1,7 +1,7 @@
 //! What the clients and observers of a run saw, and the files that hold it.
 
-use crate::run_folder::{Fault, Nanos, NodeId, Recovery, Region, Run};
-use claviger_harness::{About, Result};
+use crate::run_folder::{Fault, Nanos, NodeId, RecoveryResult, Region, Run};
+use claviger_harness::{ErrorContext, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -134,7 +134,7 @@ pub struct Observation {
     pub detail: String,
     /// Only in [`Signal::NodeStatus`].
     #[serde(skip_serializing_if = "is_default")]
-    pub seal: Option<SealStatus>,
+    pub seal: Option<ObservedSeal>,
     /// The critical alerts that fire. Only in [`Signal::Alerts`].
     #[serde(skip_serializing_if = "is_default")]
     pub alerts: Vec<String>,
@@ -173,7 +173,7 @@ impl Signal {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealStatus {
+pub struct ObservedSeal {
     pub open: bool,
     pub lineage: String,
     pub generation: u64,
@@ -192,17 +192,17 @@ pub struct FinalState {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NodeState {
-    pub seal: SealStatus,
+    pub seal: ObservedSeal,
     pub keys: BTreeMap<String, KeyState>,
     /// How many ciphertexts the node decrypted to the right plaintext.
     pub decrypted: usize,
     /// Each other ciphertext, with the node's answer.
     pub undecryptable: BTreeMap<String, String>,
-    pub audit: Vec<AuditRecord>,
+    pub audit: Vec<ObservedAuditRecord>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct AuditRecord {
+pub struct ObservedAuditRecord {
     pub operation: String,
     pub outcome: String,
     pub key: String,
@@ -229,32 +229,32 @@ pub struct History {
 impl History {
     /// A file that is missing counts as empty: the run may have broken off.
     pub fn read(run: &Run) -> Result<History> {
-        let mut observations: Vec<Observation> = read_lines(&run.folder.join(OBSERVATIONS_FILE))?;
+        let mut observations: Vec<Observation> = read_json_lines(&run.folder.join(OBSERVATIONS_FILE))?;
         observations.sort_by_key(|observation| observation.began);
         Ok(History {
             calls: read_calls(run)?,
             observations,
             faults: if run.folder.join("faults.jsonl").exists() { run.read_faults()? } else { Vec::new() },
-            alert_rules: read_lines(&run.folder.join(ALERT_RULES_FILE))?.pop().unwrap_or_default(),
-            final_state: read_lines(&run.folder.join(FINAL_STATE_FILE))?.pop().unwrap_or_default(),
-            cpu_pressure: read_lines(&run.folder.join(CPU_PRESSURE_FILE))?,
+            alert_rules: read_json_lines(&run.folder.join(ALERT_RULES_FILE))?.pop().unwrap_or_default(),
+            final_state: read_json_lines(&run.folder.join(FINAL_STATE_FILE))?.pop().unwrap_or_default(),
+            cpu_pressure: read_json_lines(&run.folder.join(CPU_PRESSURE_FILE))?,
             node_regions: run.nodes.iter().map(|node| (node.id, node.host.region)).collect(),
             client_regions: run.clients.iter().map(|host| (host.name.clone(), host.region)).collect(),
         })
     }
 
     /// The beginning of the first call. Verdicts and the timeline count from here.
-    pub fn start(&self) -> Nanos {
+    pub fn start_time(&self) -> Nanos {
         self.calls.first().map_or(0, |call| call.began)
     }
 
-    pub fn end(&self) -> Nanos {
+    pub fn end_time(&self) -> Nanos {
         self.calls.iter().map(|call| call.ended).max().unwrap_or(0)
     }
 
     /// For example `12.35 s`.
     pub fn format_time(&self, time: Nanos) -> String {
-        format_duration(time.saturating_sub(self.start()))
+        format_duration(time.saturating_sub(self.start_time()))
     }
 
     /// For example `12.35 s (kill: node 2)`: the time, and the last fault that began before it.
@@ -286,7 +286,7 @@ impl History {
     }
 
     /// A run has at most one recovery.
-    pub fn recovery(&self) -> Option<(&Fault, &Recovery)> {
+    pub fn recovery(&self) -> Option<(&Fault, &RecoveryResult)> {
         self.faults.iter().find_map(|fault| Some((fault, fault.recovery.as_ref()?)))
     }
 
@@ -299,17 +299,17 @@ impl History {
 }
 
 pub fn read_calls(run: &Run) -> Result<Vec<Call>> {
-    let mut calls: Vec<Call> = read_lines(&run.folder.join(CALLS_FILE))?;
+    let mut calls: Vec<Call> = read_json_lines(&run.folder.join(CALLS_FILE))?;
     calls.sort_by_key(|call| call.began);
     Ok(calls)
 }
 
-fn read_lines<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>> {
+fn read_json_lines<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>> {
     let text = match fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        text => text.about(path.display())?,
+        text => text.context(path.display())?,
     };
-    let parse = |(line, number)| serde_json::from_str(line).about(format!("{}, line {number}", path.display()));
+    let parse = |(line, number)| serde_json::from_str(line).context(format!("{}, line {number}", path.display()));
     text.lines().zip(1..).map(parse).collect()
 }
 

@@ -1,20 +1,20 @@
 //! One run from start to end: hosts, cluster, workloads, nemeses, the final state, and the verdict.
 
 use crate::checker::{self, Verdict};
-use crate::lab::cluster::Cluster;
-use crate::lab::network::{self, Network};
+use crate::lab::cluster::LabCluster;
+use crate::lab::network::{self, LabNetwork};
 use crate::lab::{interrupt, requirements, setup};
 use crate::nemesis::Nemesis;
+use crate::nemesis::runner::run_schedule;
 use crate::nemesis::schedule::Schedule;
-use crate::nemesis::turn::play_schedule;
 use crate::run_folder::{Programs, Run};
 use crate::workload::{self, Workload};
 use clap::ValueEnum;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use claviger_harness::folder::Folder;
-use claviger_harness::tale::say;
+use claviger_harness::narrator::print_line;
 use claviger_harness::tool::binary;
-use claviger_harness::{About, HarnessError, Result};
+use claviger_harness::{ErrorContext, HarnessError, Result};
 use rustix::fs::Access;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -70,11 +70,11 @@ pub fn run(args: &RunArgs) -> Result<Verdict> {
 
     let prefix = format!("jepsen{}x{:04x}", std::process::id(), rand::random::<u16>());
     let watched = prefix.clone();
-    interrupt::watch(RUN_TIME_MAX, move || network::kill_processes(&watched))?;
+    interrupt::install_signal_and_timeout_handler(RUN_TIME_MAX, move || network::kill_processes(&watched))?;
     let folder = create_folder(&args.store, seed)?;
     let home = Folder::new("jepsen")?;
     let mut run = setup::describe_run(&schedule, &workloads, programs, &prefix, folder, home.path());
-    say(format_args!(
+    print_line(format_args!(
         "jepsen: seed {seed}, {} voters, {}, {} s, in {}\nnemeses: {}",
         schedule.topology.voters,
         if schedule.topology.regions == 1 { "one region" } else { "two regions" },
@@ -83,57 +83,62 @@ pub fn run(args: &RunArgs) -> Result<Verdict> {
         if run.nemeses.is_empty() { "none".into() } else { run.nemeses.join(" ") },
     ));
 
-    let outcome = play(&mut run, &schedule, &prefix, &home);
+    let outcome = run_workloads_under_faults(&mut run, &schedule, &prefix, &home);
     drop(home);
     // An interrupt kills the hosts' processes, which causes other errors.
-    let outcome = interrupt::check().and(outcome);
+    let outcome = interrupt::check_not_interrupted().and(outcome);
     if let Err(error) | Ok(Some(error)) = &outcome {
-        fs::write(run.folder.join("error.txt"), format!("{error}\n")).about("error.txt")?;
+        fs::write(run.folder.join("error.txt"), format!("{error}\n")).context("error.txt")?;
     }
     if let Some(error) = outcome? {
-        say(format_args!("jepsen: the run broke off: {error}"));
+        print_line(format_args!("jepsen: the run broke off: {error}"));
     }
     let verdict = checker::check_folder(&run.folder)?;
-    say(format_args!("jepsen: seed {seed}, in {}", run.folder.display()));
+    print_line(format_args!("jepsen: seed {seed}, in {}", run.folder.display()));
     Ok(verdict)
 }
 
 /// Fails if the workloads never started. A later error is returned as a value, because there is a history to check.
-fn play(run: &mut Run, schedule: &Schedule, prefix: &str, home: &Folder) -> Result<Option<HarnessError>> {
+fn run_workloads_under_faults(
+    run: &mut Run,
+    schedule: &Schedule,
+    prefix: &str,
+    home: &Folder,
+) -> Result<Option<HarnessError>> {
     // The nodes log into the run's folder, which outlives `home`.
     fs::remove_dir(home.join("logs"))?;
     std::os::unix::fs::symlink(run.folder.join("logs"), home.join("logs"))?;
     let needs_delay = schedule.topology.regions == 2 || schedule.nemeses.contains(&Nemesis::PacketDelay);
-    let network = Network::create(prefix, run, needs_delay).about("cannot create the network")?;
+    let network = LabNetwork::create(prefix, run, needs_delay).context("cannot create the network")?;
     run.secrets = setup::write_files(run, home.path())?;
     run.write()?;
-    let mut cluster = Cluster::create(run, home, &schedule.nemeses).about("cannot start the cluster")?;
+    let mut cluster = LabCluster::create(run, home, &schedule.nemeses).context("cannot start the cluster")?;
 
-    let workloads = workload::start(run).about("cannot start the workloads")?;
-    let played = play_schedule(schedule, &mut cluster, &network).and_then(|()| interrupt::sleep(FINAL_CALM));
+    let workloads = workload::start(run).context("cannot start the workloads")?;
+    let played = run_schedule(schedule, &mut cluster, &network).and_then(|()| interrupt::sleep(FINAL_CALM));
     let stopped = workloads.stop();
-    interrupt::check()?;
-    let whole = played.and(stopped).and_then(|()| cluster.await_whole());
+    interrupt::check_not_interrupted()?;
+    let healthy = played.and(stopped).and_then(|()| cluster.wait_until_healthy());
     // Read the state even if the cluster is not healthy: it may still show what it has lost.
-    let read = workload::read_final_state(run).about("cannot read the final state");
-    Ok(whole.and(read).err())
+    let read = workload::read_final_state(run).context("cannot read the final state");
+    Ok(healthy.and(read).err())
 }
 
 fn create_folder(store: &Path, seed: u64) -> Result<PathBuf> {
-    let seconds = SystemTime::now().duration_since(UNIX_EPOCH).about("the clock")?.as_secs();
+    let seconds = SystemTime::now().duration_since(UNIX_EPOCH).context("the clock")?.as_secs();
     let folder = store.join(format!("{seconds}-seed{seed}-{}", std::process::id()));
-    fs::create_dir_all(folder.join("logs")).about(folder.display())?;
-    fs::write(folder.join("faults.jsonl"), "").about(folder.display())?;
-    folder.canonicalize().about(folder.display())
+    fs::create_dir_all(folder.join("logs")).context(folder.display())?;
+    fs::write(folder.join("faults.jsonl"), "").context(folder.display())?;
+    folder.canonicalize().context(folder.display())
 }
 
 fn find_programs(clavigerd: Option<&Path>) -> Result<Programs> {
     let clavigerd = match clavigerd {
-        Some(path) => path.canonicalize().about(format!("--clavigerd {}", path.display()))?,
+        Some(path) => path.canonicalize().context(format!("--clavigerd {}", path.display()))?,
         None => binary("clavigerd")?,
     };
     let is_program = clavigerd.is_file() && rustix::fs::access(&clavigerd, Access::EXEC_OK).is_ok();
-    is_program.then_some(()).about(format!("{} is not a program", clavigerd.display()))?;
+    is_program.then_some(()).context(format!("{} is not a program", clavigerd.display()))?;
     Ok(Programs { jepsen: std::env::current_exe()?, claviger: binary("claviger")?, clavigerd })
 }
 

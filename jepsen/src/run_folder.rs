@@ -1,7 +1,7 @@
 //! The files of a run that the nemeses write and the workloads and checkers read: `run.json`, `members.json`, `faults.jsonl`.
 
 use crate::workload::Workload;
-use claviger_harness::{About, Result};
+use claviger_harness::{ErrorContext, Result};
 use rustix::time::{ClockId, clock_gettime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ pub struct Run {
     /// The round trip between the regions, in milliseconds; 0 with one region.
     pub region_round_trip_ms: u64,
     /// Includes the spare nodes, which start only when a nemesis adds them.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<LabNode>,
     /// The same at every node.
     pub ports: Ports,
     /// One for each region.
@@ -48,11 +48,11 @@ pub struct Run {
     pub programs: Programs,
     /// The authority of the nodes' and the callers' certificates.
     pub ca: PathBuf,
-    pub administrator: Identity,
+    pub administrator: CallerCredentials,
     /// Two programs. They have no roles until the workloads give them some.
-    pub services: [Identity; 2],
+    pub services: [CallerCredentials; 2],
     /// Has the role of an auditor.
-    pub auditor: Identity,
+    pub auditor: CallerCredentials,
     /// Every server certificate has this DNS name, and its node's IP address.
     pub server_name: String,
     /// Texts that must not appear in a log or a data file.
@@ -83,14 +83,14 @@ pub struct Host {
 impl Host {
     /// A command that runs `program` on this host, under the process id of the spawned child. The end of the run kills it.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let mut command = command_in(&self.namespace, program);
+        let mut command = command_in_namespace(&self.namespace, program);
         command.env("TMPDIR", &self.temp);
         command
     }
 }
 
 /// A command that runs `program` in a network namespace.
-pub fn command_in(namespace: &str, program: impl AsRef<OsStr>) -> Command {
+pub fn command_in_namespace(namespace: &str, program: impl AsRef<OsStr>) -> Command {
     // `ip netns exec` would also copy the mount table, and so keep file systems alive that a nemesis unmounts.
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{namespace}")).arg("--").arg(program);
@@ -104,7 +104,7 @@ pub fn command_in(namespace: &str, program: impl AsRef<OsStr>) -> Command {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Node {
+pub struct LabNode {
     pub id: NodeId,
     pub host: Host,
     pub initial_role: NodeRole,
@@ -141,7 +141,7 @@ pub struct Programs {
 
 /// A caller's URI, with the PEM files of its certificate and private key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Identity {
+pub struct CallerCredentials {
     pub uri: String,
     pub cert: PathBuf,
     pub key: PathBuf,
@@ -188,7 +188,7 @@ pub struct Fault {
     pub disks: Vec<NodeId>,
     pub added: Vec<NodeId>,
     pub retired: Vec<NodeId>,
-    pub recovery: Option<Recovery>,
+    pub recovery: Option<RecoveryResult>,
 }
 
 /// Decides which bound on the gaps between answers applies.
@@ -221,7 +221,7 @@ pub enum FaultClass {
 
 /// The result of a recovery by mandate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Recovery {
+pub struct RecoveryResult {
     /// The recovery reported that it keeps every change up to this revision.
     pub revision: u64,
     /// The new generation.
@@ -233,7 +233,7 @@ pub struct Recovery {
 impl Run {
     /// Reads `run.json` in `folder`.
     pub fn read(folder: &Path) -> Result<Run> {
-        let folder = folder.canonicalize().about(folder.display())?;
+        let folder = folder.canonicalize().context(folder.display())?;
         let run: Run = read_json(&folder.join("run.json"))?;
         Ok(Run { folder, ..run })
     }
@@ -242,8 +242,8 @@ impl Run {
         write_json(&self.folder.join("run.json"), self)
     }
 
-    pub fn node(&self, id: NodeId) -> Result<&Node> {
-        self.nodes.iter().find(|node| node.id == id).about(format!("the run has no node {id}"))
+    pub fn node(&self, id: NodeId) -> Result<&LabNode> {
+        self.nodes.iter().find(|node| node.id == id).context(format!("the run has no node {id}"))
     }
 
     pub fn read_members(&self) -> Result<Members> {
@@ -257,17 +257,17 @@ impl Run {
     /// The faults in the order of their beginnings.
     pub fn read_faults(&self) -> Result<Vec<Fault>> {
         let path = self.folder.join("faults.jsonl");
-        let text = fs::read_to_string(&path).about(path.display())?;
+        let text = fs::read_to_string(&path).context(path.display())?;
         let faults = text.lines().map(serde_json::from_str).collect::<Result<Vec<Fault>, _>>();
-        let mut faults = faults.about(path.display())?;
+        let mut faults = faults.context(path.display())?;
         faults.sort_by_key(|fault| fault.began);
         Ok(faults)
     }
 
     pub fn append_fault(&self, fault: &Fault) -> Result<()> {
         let path = self.folder.join("faults.jsonl");
-        let mut file = OpenOptions::new().create(true).append(true).open(&path).about(path.display())?;
-        file.write_all((serde_json::to_string(fault)? + "\n").as_bytes()).about(path.display())
+        let mut file = OpenOptions::new().create(true).append(true).open(&path).context(path.display())?;
+        file.write_all((serde_json::to_string(fault)? + "\n").as_bytes()).context(path.display())
     }
 
     /// The chosen nemeses of which no fault took effect.
@@ -278,11 +278,11 @@ impl Run {
 }
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {
-    serde_json::from_slice(&fs::read(path).about(path.display())?).about(path.display())
+    serde_json::from_slice(&fs::read(path).context(path.display())?).context(path.display())
 }
 
 fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
     let draft = path.with_extension("new");
-    fs::write(&draft, serde_json::to_string_pretty(value)? + "\n").about(draft.display())?;
-    fs::rename(&draft, path).about(path.display())
+    fs::write(&draft, serde_json::to_string_pretty(value)? + "\n").context(draft.display())?;
+    fs::rename(&draft, path).context(path.display())
 }

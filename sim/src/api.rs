@@ -2,42 +2,42 @@
 //! the context. It also simulates the path between client and node: latency, lost responses and timeouts.
 
 mod chunks;
-mod stream;
+mod pipeline;
 
-pub use chunks::{ChunkLine, ChunkRequest, Heard};
-pub use stream::{ItemVisited, Line};
+pub use chunks::{ChunkConnection, ChunkEvent, ChunkStreamRequest};
+pub use pipeline::{PipelineConnection, PipelineItemResult};
 
-use crate::dice::Dice;
-use crate::history::Moment;
+use crate::cluster::{SimCluster, SimProcess};
+use crate::credentials::SimPrincipal;
+use crate::history::Timestamp;
 use crate::invariants::Invariant;
-use crate::invariants::audit::Answered;
-use crate::papers::Guest;
-use crate::scene::Scene;
-use crate::test_cluster::{Life, TestCluster};
-use claviger_core::audit::OutcomeWord;
+use crate::invariants::audit::AuditedResponse;
+use crate::prng::Prng;
+use crate::simulation::Simulation;
+use claviger_core::audit::OutcomeCode;
 use claviger_core::ciphertext::StreamHeader;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::NodeId;
 use claviger_core::policy::Operation;
 use claviger_env::disk::BoxFuture;
-use claviger_server::service::{Audited, PipelineDone, RequestContext};
+use claviger_server::service::{Audited, PipelineOutput, RequestContext};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// An operator's timeout. It is long because a leader transfer takes time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often an operator polls for the effect of a request.
-pub const LOOK: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The result of one call to one node.
-pub struct Visited<T> {
+pub struct CallResult<T> {
     /// The node that was called.
     pub node: NodeId,
     /// When the node received the request, if it did.
-    pub received: Option<Moment>,
+    pub received: Option<Timestamp>,
     /// When the node sent its response, if it did.
-    pub handed: Option<Moment>,
+    pub responded: Option<Timestamp>,
     /// The response. `None` if it was lost or late, or if the node crashed first.
     pub answer: Option<Result<T, Error>>,
     /// True if the node returned success, even if the response was then lost.
@@ -45,191 +45,225 @@ pub struct Visited<T> {
 }
 
 /// One call to a node, through the service that all APIs share.
-pub struct Errand<'a> {
+pub struct ApiCall<'a> {
     /// The cluster.
-    pub cluster: &'a Arc<TestCluster>,
+    pub cluster: &'a Arc<SimCluster>,
     /// The caller.
-    pub guest: &'a Guest,
+    pub principal: &'a SimPrincipal,
     /// The operation, as it is authorized and audited.
     pub operation: Operation,
     /// How long the caller waits for the response.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// The caller's generator. It decides latency and lost responses.
-    pub dice: &'a Dice,
+    pub prng: &'a Prng,
 }
 
-impl<'a> Errand<'a> {
+impl<'a> ApiCall<'a> {
     /// A call by the root operator.
-    pub fn of_root(scene: &'a Scene, operation: Operation, dice: &'a Dice) -> Errand<'a> {
-        Errand { cluster: &scene.cluster, guest: &scene.root, operation, patience: PATIENCE, dice }
+    pub fn as_root(sim: &'a Simulation, operation: Operation, prng: &'a Prng) -> ApiCall<'a> {
+        ApiCall { cluster: &sim.cluster, principal: &sim.root, operation, timeout: OPERATOR_TIMEOUT, prng }
     }
 }
 
-impl Errand<'_> {
+impl ApiCall<'_> {
     /// Runs `handler` on `node`.
-    pub async fn run<T, F>(&self, node: NodeId, req: F) -> Visited<T>
+    pub async fn run<T, F>(&self, node: NodeId, handler: F) -> CallResult<T>
     where
         T: Send + 'static,
-        F: for<'v> FnOnce(Life, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>> + Send + 'static,
+        F: for<'v> FnOnce(SimProcess, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>> + Send + 'static,
     {
-        self.run_items(node, req, |_| Vec::new()).await
+        self.run_batch(node, handler, |_| Vec::new()).await
     }
 
     /// Like [`ApiCall::run`], for a batch. `item_outcomes` lists the outcomes that the audit log must contain.
-    pub async fn run_items<T, F>(&self, node: NodeId, req: F, items: ItemsOf<T>) -> Visited<T>
+    pub async fn run_batch<T, F>(&self, node: NodeId, handler: F, item_outcomes: ItemOutcomesFn<T>) -> CallResult<T>
     where
         T: Send + 'static,
-        F: for<'v> FnOnce(Life, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>> + Send + 'static,
+        F: for<'v> FnOnce(SimProcess, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>> + Send + 'static,
     {
-        let nothing = Visited { node, received: None, handed: None, answer: None, served: false };
-        tokio::time::sleep(self.hop()).await;
-        let Some(life) = self.cluster.life(node) else { return nothing };
-        let received = self.cluster.trace.moment();
-        let visiting = ctx(self.cluster.clone(), life.clone(), self.guest.clone(), self.operation, req, items);
-        let mut visiting = life.context.spawn(visiting);
-        let visited = tokio::time::timeout(self.patience, &mut visiting).await;
-        let nothing = Visited { received: Some(received), ..nothing };
-        match visited {
-            Ok(Ok((handed, answer))) => {
+        let no_response = CallResult { node, received: None, responded: None, answer: None, served: false };
+        tokio::time::sleep(self.random_latency()).await;
+        let Some(process) = self.cluster.process(node) else { return no_response };
+        let received = self.cluster.trace.timestamp();
+        let task = handle_request(
+            self.cluster.clone(),
+            process.clone(),
+            self.principal.clone(),
+            self.operation,
+            handler,
+            item_outcomes,
+        );
+        let mut task = process.context.spawn(task);
+        let result = tokio::time::timeout(self.timeout, &mut task).await;
+        let no_response = CallResult { received: Some(received), ..no_response };
+        match result {
+            Ok(Ok((responded, answer))) => {
                 let served = answer.is_ok();
-                tokio::time::sleep(self.hop()).await;
-                let lost = self.dice.once_in(self.cluster.plan.answer_lost_once_in);
+                tokio::time::sleep(self.random_latency()).await;
+                let lost = self.prng.once_in(self.cluster.plan.answer_lost_once_in);
                 let answer = if lost { None } else { Some(answer) };
-                Visited { handed: Some(handed), answer, served, ..nothing }
+                CallResult { responded: Some(responded), answer, served, ..no_response }
             }
-            Ok(Err(_)) => nothing,
+            Ok(Err(_)) => no_response,
             // The caller timed out and cancels, so the node drops the request.
             Err(_) => {
-                visiting.abort();
-                nothing
+                task.abort();
+                no_response
             }
         }
     }
 
     /// Opens a pipeline stream to `node`. `on_response` runs on the node for each successful item, at the moment the
     /// response is sent. Returns `None` if the node is down.
-    pub async fn open<L>(&self, node: NodeId, look: L) -> Option<Line>
+    pub async fn open_pipeline<L>(&self, node: NodeId, on_response: L) -> Option<PipelineConnection>
     where
-        L: Fn(&Life, u64, &PipelineDone) + Send + 'static,
+        L: Fn(&SimProcess, u64, &PipelineOutput) + Send + 'static,
     {
-        tokio::time::sleep(self.hop()).await;
-        let life = self.cluster.life(node)?;
-        let (asks, frames) = mpsc::unbounded_channel();
-        let (heard, answers) = mpsc::unbounded_channel();
-        let serving = stream::serve(self.cluster.clone(), life.clone(), self.guest.clone(), (frames, heard), look);
-        let serving = life.context.spawn(serving);
-        Some(Line { asks, answers, serving })
+        tokio::time::sleep(self.random_latency()).await;
+        let process = self.cluster.process(node)?;
+        let (requests, frames) = mpsc::unbounded_channel();
+        let (sender, responses) = mpsc::unbounded_channel();
+        let server_task = pipeline::serve(
+            self.cluster.clone(),
+            process.clone(),
+            self.principal.clone(),
+            (frames, sender),
+            on_response,
+        );
+        let server_task = process.context.spawn(server_task);
+        Some(PipelineConnection { requests, responses, server_task })
     }
 
     /// Opens a chunk stream to `node`. If it encrypts, `on_header` runs on the node when the stream starts. Returns
     /// `None` if the node is down.
-    pub async fn open_chunks<L>(&self, node: NodeId, req: ChunkRequest, look: L) -> Option<ChunkLine>
+    pub async fn open_chunk_stream<L>(
+        &self,
+        node: NodeId,
+        request: ChunkStreamRequest,
+        on_header: L,
+    ) -> Option<ChunkConnection>
     where
-        L: Fn(&Life, &StreamHeader) + Send + 'static,
+        L: Fn(&SimProcess, &StreamHeader) + Send + 'static,
     {
-        tokio::time::sleep(self.hop()).await;
-        let life = self.cluster.life(node)?;
+        tokio::time::sleep(self.random_latency()).await;
+        let process = self.cluster.process(node)?;
         let (pieces, frames) = mpsc::unbounded_channel();
-        let (hears, heard) = mpsc::unbounded_channel();
-        let host = (self.cluster.clone(), life.clone(), self.guest.clone());
-        let serving = life.context.spawn(chunks::serve(host, req, (frames, hears), look));
-        Some(ChunkLine { pieces, heard, serving })
+        let (sender, events) = mpsc::unbounded_channel();
+        let stream_context = (self.cluster.clone(), process.clone(), self.principal.clone());
+        let server_task = process.context.spawn(chunks::serve(stream_context, request, (frames, sender), on_header));
+        Some(ChunkConnection { pieces, events, server_task })
     }
 
     /// A random one-way latency between client and node.
-    pub fn hop(&self) -> Duration {
-        Duration::from_micros(self.dice.roll(100..3_000))
+    pub fn random_latency(&self) -> Duration {
+        Duration::from_micros(self.prng.in_range(100..3_000))
     }
 }
 
 /// Returns, for each item of a batch response, the operation that it is audited as, and its outcome.
-type ItemsOf<T> = fn(&T) -> Vec<(Operation, OutcomeWord)>;
+type ItemOutcomesFn<T> = fn(&T) -> Vec<(Operation, OutcomeCode)>;
 
-async fn ctx<T, F>(
-    cluster: Arc<TestCluster>,
-    life: Life,
-    guest: Guest,
+async fn handle_request<T, F>(
+    cluster: Arc<SimCluster>,
+    process: SimProcess,
+    principal: SimPrincipal,
     operation: Operation,
-    req: F,
-    items: ItemsOf<T>,
-) -> (Moment, Result<T, Error>)
+    handler: F,
+    item_outcomes: ItemOutcomesFn<T>,
+) -> (Timestamp, Result<T, Error>)
 where
-    F: for<'v> FnOnce(Life, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>>,
+    F: for<'v> FnOnce(SimProcess, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>>,
 {
-    let next = life.node.next_audit_record();
-    let ctx = life.node.service().ctx(Some(&guest.der), operation);
-    let answer = match ctx.known() {
-        Ok(ctx) => req(life.clone(), ctx).await,
-        Err(why) => Err(why),
+    let first_record = process.node.next_audit_record_number();
+    let ctx = process.node.service().request_context(Some(&principal.der), operation);
+    let answer = match ctx.authenticated() {
+        Ok(ctx) => handler(process.clone(), ctx).await,
+        Err(error) => Err(error),
     };
     if let Err(Error::Internal(cause)) = &answer {
-        cluster
-            .board
-            .broke(Invariant::Sound, format!("node {} fails {operation:?} with an internal error: {cause}", life.id));
+        cluster.violations.report(
+            Invariant::NoNodeFailure,
+            format!("node {} fails {operation:?} with an internal error: {cause}", process.id),
+        );
     }
-    let answer = paged(&cluster, &life, &guest, (operation, next), ctx.close(answer).await);
+    let answer =
+        check_audited(&cluster, &process, &principal, (operation, first_record), ctx.audit_answer(answer).await);
     if let Ok(answer) = &answer {
-        items_paged(&cluster, &life, &guest, next, &items(answer));
+        check_items_audited(&cluster, &process, &principal, first_record, &item_outcomes(answer));
     }
-    (cluster.trace.moment(), answer)
+    (cluster.trace.timestamp(), answer)
 }
 
 /// Checks, at the moment a response is sent, that the audit log has its record. `call` holds the operation, and the
 /// number of the next audit record when the call began. If the audit log cannot be written, sealing succeeds without a
 /// record, and all other calls are refused.
-fn paged<T>(
-    cluster: &TestCluster,
-    life: &Life,
-    guest: &Guest,
-    asked: (Operation, u64),
+fn check_audited<T>(
+    cluster: &SimCluster,
+    process: &SimProcess,
+    principal: &SimPrincipal,
+    call: (Operation, u64),
     audited: Audited<Result<T, Error>>,
 ) -> Result<T, Error> {
-    let ((operation, next), written) = (asked, audited.written());
+    let ((operation, first_record), written) = (call, audited.recorded_outcome());
     let answer = audited.into_inner();
     let seals = matches!(operation, Operation::SealNode | Operation::SealAll);
-    let unwritten = seals && life.node.audit_log_failed();
+    let unwritten = seals && process.node.audit_log_failed();
     if unwritten || matches!(answer, Err(Error::Unavailable(UnavailableReason::AuditLogFull))) {
         return answer;
     }
-    cluster.board.expect(Invariant::Audit, says_the_same(&answer, written), || {
+    cluster.violations.check(Invariant::Audit, matches_audit_outcome(&answer, written), || {
         format!(
             "node {} answers {operation:?} with {}, but its audit record says {written}",
-            life.id,
-            OutcomeWord::of(&answer)
+            process.id,
+            OutcomeCode::from_result(&answer)
         )
     });
-    cluster.audit.answered(&handed(cluster, life, guest, operation, written), &life.node.audit_records_from(next));
+    cluster.audit.check_response(
+        &describe_response(cluster, process, principal, operation, written),
+        &process.node.audit_records_from(first_record),
+    );
     answer
 }
 
 /// True if the response matches its audit record. A response that grew too old after its record was written, or whose
 /// node was sealed since, is replaced by an error. That counts as a match.
-fn says_the_same<T>(answer: &Result<T, Error>, written: OutcomeWord) -> bool {
-    let overtaken =
+fn matches_audit_outcome<T>(answer: &Result<T, Error>, written: OutcomeCode) -> bool {
+    let is_withheld =
         matches!(answer, Err(Error::Unavailable(UnavailableReason::Overloaded | UnavailableReason::Sealed)));
-    overtaken || OutcomeWord::of(answer) == written
+    is_withheld || OutcomeCode::from_result(answer) == written
 }
 
 /// Checks that every item has an audit record. Items with the same operation and outcome may share one record, which
 /// counts them.
-fn items_paged(cluster: &TestCluster, life: &Life, guest: &Guest, next: u64, items: &[(Operation, OutcomeWord)]) {
-    let pages = life.node.audit_records_from(next);
+fn check_items_audited(
+    cluster: &SimCluster,
+    process: &SimProcess,
+    principal: &SimPrincipal,
+    first_record: u64,
+    items: &[(Operation, OutcomeCode)],
+) {
+    let records = process.node.audit_records_from(first_record);
     for (nth, (operation, outcome)) in items.iter().enumerate() {
-        let alike = |of: &[(Operation, OutcomeWord)]| of.iter().filter(|one| **one == (*operation, *outcome)).count();
-        if alike(&items[..nth]) == 0 {
-            let count = alike(items) as u64;
-            cluster.audit.items_answered(&handed(cluster, life, guest, *operation, *outcome), count, &pages);
+        let count_equal =
+            |of: &[(Operation, OutcomeCode)]| of.iter().filter(|one| **one == (*operation, *outcome)).count();
+        if count_equal(&items[..nth]) == 0 {
+            let count = count_equal(items) as u64;
+            cluster.audit.check_response_items(
+                &describe_response(cluster, process, principal, *operation, *outcome),
+                count,
+                &records,
+            );
         }
     }
 }
 
-fn handed<'a>(
-    cluster: &TestCluster,
-    life: &Life,
-    guest: &'a Guest,
+fn describe_response<'a>(
+    cluster: &SimCluster,
+    process: &SimProcess,
+    principal: &'a SimPrincipal,
     operation: Operation,
-    outcome: OutcomeWord,
-) -> Answered<'a> {
-    let (caller, strict, at) = (&guest.identity, cluster.plan.strict_audit, cluster.trace.elapsed());
-    Answered { node: life.id, life: life.number, caller, operation, outcome, strict, at }
+    outcome: OutcomeCode,
+) -> AuditedResponse<'a> {
+    let (caller, strict, at) = (&principal.identity, cluster.plan.strict_audit, cluster.trace.elapsed());
+    AuditedResponse { node: process.id, incarnation: process.incarnation, caller, operation, outcome, strict, at }
 }

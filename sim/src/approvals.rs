@@ -2,10 +2,10 @@
 //! certificate. Custodians approve the call, some with the signature of another. The call must not execute before
 //! enough have approved.
 
-use crate::api::Errand;
-use crate::dice::Dice;
+use crate::api::ApiCall;
 use crate::invariants::Invariant;
-use crate::scene::Scene;
+use crate::prng::Prng;
+use crate::simulation::Simulation;
 use claviger_core::approval::{ApprovalPolicy, ApprovalRecord, PendingApproval};
 use claviger_core::crypto::sign;
 use claviger_core::decide::{ApproveRequestRequest, IdempotencyKey};
@@ -16,182 +16,193 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How many custodians must approve.
-const APPROVALS: u8 = 2;
+const APPROVALS_REQUIRED: u8 = 2;
 /// How often the caller tries before it gives up.
 const TRIES_MAX: usize = 40;
 
 /// Makes a few calls that need approval, in most runs.
-pub async fn wait_for_leave(scene: Arc<Scene>) {
-    let dice = scene.dice("approvals");
-    let wanted = dice.roll(0..5);
-    if wanted == 0 || !has_calls_wait(&scene, &dice).await {
+pub async fn run_approval_workload(sim: Arc<Simulation>) {
+    let prng = sim.prng("approvals");
+    let call_count = prng.in_range(0..5);
+    if call_count == 0 || !set_approval_policy(&sim, &prng).await {
         return;
     }
-    for _ in 0..wanted {
-        tokio::time::sleep(Duration::from_millis(dice.roll(1_000..60_000))).await;
-        let call = Call {
-            scene: &scene,
-            dice: &dice,
-            key: KeyHash(dice.bytes()),
-            asked: IdempotencyKey::new(RequestId(dice.bytes()), &dice.bytes::<32>()),
+    for _ in 0..call_count {
+        tokio::time::sleep(Duration::from_millis(prng.in_range(1_000..60_000))).await;
+        let scenario = ApprovalScenario {
+            sim: &sim,
+            prng: &prng,
+            key: KeyHash(prng.bytes()),
+            idempotency_key: IdempotencyKey::new(RequestId(prng.bytes()), &prng.bytes::<32>()),
         };
-        if call.has_something_denied().await {
-            call.is_made().await;
+        if scenario.deny_certificate().await {
+            scenario.allow_until_approved().await;
         }
     }
 }
 
 /// Makes `AllowCertificate` require approvals. Returns true if that was acknowledged before the load ended.
-async fn has_calls_wait(scene: &Arc<Scene>, dice: &Dice) -> bool {
-    while !scene.is_over() {
-        tokio::time::sleep(Duration::from_millis(dice.roll(1_000..20_000))).await;
-        let policy = ApprovalPolicy::new(APPROVALS, vec![Operation::AllowCertificate])
+async fn set_approval_policy(sim: &Arc<Simulation>, prng: &Prng) -> bool {
+    while !sim.is_load_over() {
+        tokio::time::sleep(Duration::from_millis(prng.in_range(1_000..20_000))).await;
+        let policy = ApprovalPolicy::new(APPROVALS_REQUIRED, vec![Operation::AllowCertificate])
             .expect("the operation supports approvals");
-        let sets = Errand::of_root(scene, Operation::SetApprovalPolicy, dice);
-        let sets = sets.run(node(scene, dice), |life, ctx| {
-            Box::pin(async move { life.node.service().set_approval_policy(ctx, (policy, None)).await })
+        let call = ApiCall::as_root(sim, Operation::SetApprovalPolicy, prng);
+        let call = call.run(random_node(sim, prng), |process, ctx| {
+            Box::pin(async move { process.node.service().set_approval_policy(ctx, (policy, None)).await })
         });
-        if let Some(Ok(_)) = sets.await.answer {
-            scene.trace.tell(0, "approval policy set");
+        if let Some(Ok(_)) = call.await.answer {
+            sim.trace.log_event(0, "approval policy set");
             return true;
         }
     }
     false
 }
 
-fn node(scene: &Scene, dice: &Dice) -> NodeId {
-    *dice.pick(&scene.cluster.all()).expect("a cluster has nodes")
+fn random_node(sim: &Simulation, prng: &Prng) -> NodeId {
+    *prng.pick(&sim.cluster.node_ids()).expect("a cluster has nodes")
 }
 
 /// Has every custodian try to approve all pending calls of `operation`.
-pub async fn all_approve(scene: &Arc<Scene>, dice: &Dice, operation: Operation) {
-    for custodian in &scene.custodians {
-        let errand = |does| Errand { guest: &custodian.guest, ..Errand::of_root(scene, does, dice) };
-        let found = filed(scene, dice, errand(Operation::ListApprovals), operation).await;
-        for one in found.into_iter().filter(|one| one.done.is_none()) {
-            let signature = sign(&custodian.signing, &one.petition.signed_bytes());
-            let req = ApproveRequestRequest { id: one.petition.number(), signature };
-            let approves = errand(Operation::ApproveRequest);
-            let approves = approves.run(node(scene, dice), |life, ctx| {
-                Box::pin(async move { life.node.service().approve_request(ctx, req).await })
+pub async fn approve_pending_calls(sim: &Arc<Simulation>, prng: &Prng, operation: Operation) {
+    for custodian in &sim.custodians {
+        let new_call =
+            |operation| ApiCall { principal: &custodian.principal, ..ApiCall::as_root(sim, operation, prng) };
+        let records = list_approvals(sim, prng, new_call(Operation::ListApprovals), operation).await;
+        for one in records.into_iter().filter(|one| one.executed_at.is_none()) {
+            let signature = sign(&custodian.signing, &one.pending.signed_bytes());
+            let request = ApproveRequestRequest { id: one.pending.approval_id(), signature };
+            let call = new_call(Operation::ApproveRequest);
+            let call = call.run(random_node(sim, prng), |process, ctx| {
+                Box::pin(async move { process.node.service().approve_request(ctx, request).await })
             });
-            drop(approves.await);
+            drop(call.await);
         }
     }
 }
 
 /// The pending and executed calls of `operation`, as a random node lists them. Empty if the listing fails.
-async fn filed(scene: &Arc<Scene>, dice: &Dice, lists: Errand<'_>, operation: Operation) -> Vec<ApprovalRecord> {
-    let listed = lists.run(node(scene, dice), |life, ctx| {
-        Box::pin(async move { life.node.service().list_approvals(ctx, None).await })
+async fn list_approvals(
+    sim: &Arc<Simulation>,
+    prng: &Prng,
+    call: ApiCall<'_>,
+    operation: Operation,
+) -> Vec<ApprovalRecord> {
+    let listed = call.run(random_node(sim, prng), |process, ctx| {
+        Box::pin(async move { process.node.service().list_approvals(ctx, None).await })
     });
     let Some(Ok(listed)) = listed.await.answer else { return Vec::new() };
-    let all = listed.petitions.petitions.into_iter().map(|(one, _)| one);
-    all.filter(|one| one.petition.operation == operation).collect()
+    let all = listed.pending.entries.into_iter().map(|(one, _)| one);
+    all.filter(|one| one.pending.operation == operation).collect()
 }
 
 /// Checks that each executed call of `operation`, which always needs approval, was approved by a quorum of custodians.
-pub async fn was_approved(scene: &Arc<Scene>, dice: &Dice, operation: Operation) {
-    let lists = Errand::of_root(scene, Operation::ListApprovals, dice);
-    let found = filed(scene, dice, lists, operation).await;
-    let wanted = scene.quorum_at_least();
-    for one in found.iter().filter(|one| one.done.is_some()) {
-        let by = one.approvals.len();
-        scene.board.expect(Invariant::Approved, by >= wanted, || {
-            format!("{} was executed with {by} approvals, but needs {wanted}", operation.word())
+pub async fn check_approved_by_quorum(sim: &Arc<Simulation>, prng: &Prng, operation: Operation) {
+    let call = ApiCall::as_root(sim, Operation::ListApprovals, prng);
+    let records = list_approvals(sim, prng, call, operation).await;
+    let required = sim.approval_quorum_min();
+    for one in records.iter().filter(|one| one.executed_at.is_some()) {
+        let approval_count = one.approvals.len();
+        sim.violations.check(Invariant::Approvals, approval_count >= required, || {
+            format!("{} was executed with {approval_count} approvals, but needs {required}", operation.as_str())
         });
     }
 }
 
 /// One `AllowCertificate` call that needs approval.
-struct Call<'a> {
-    scene: &'a Arc<Scene>,
-    dice: &'a Dice,
+struct ApprovalScenario<'a> {
+    sim: &'a Arc<Simulation>,
+    prng: &'a Prng,
     key: KeyHash,
-    asked: IdempotencyKey,
+    idempotency_key: IdempotencyKey,
 }
 
-impl Call<'_> {
+impl ApprovalScenario<'_> {
     /// Denies the certificate, which needs no approval. Returns true if that was acknowledged before the load ended.
-    async fn has_something_denied(&self) -> bool {
-        while !self.scene.is_over() {
+    async fn deny_certificate(&self) -> bool {
+        while !self.sim.is_load_over() {
             let key = self.key;
-            let denies = Errand::of_root(self.scene, Operation::DenyCertificate, self.dice);
-            let denies = denies.run(node(self.scene, self.dice), move |life, ctx| {
-                Box::pin(async move { life.node.service().deny_certificate(ctx, (key, None)).await })
+            let call = ApiCall::as_root(self.sim, Operation::DenyCertificate, self.prng);
+            let call = call.run(random_node(self.sim, self.prng), move |process, ctx| {
+                Box::pin(async move { process.node.service().deny_certificate(ctx, (key, None)).await })
             });
-            if let Some(Ok(_)) = denies.await.answer {
+            if let Some(Ok(_)) = call.await.answer {
                 return true;
             }
-            tokio::time::sleep(Duration::from_millis(self.dice.roll(200..8_000))).await;
+            tokio::time::sleep(Duration::from_millis(self.prng.in_range(200..8_000))).await;
         }
         false
     }
 
     /// Repeats the call until it executes. Between attempts, a custodian may approve it.
-    async fn is_made(&self) {
+    async fn allow_until_approved(&self) {
         let mut approved = BTreeSet::new();
         for _ in 0..TRIES_MAX {
-            if self.scene.is_over() {
+            if self.sim.is_load_over() {
                 return;
             }
             // A fresh request id makes this a new request, not a retry.
-            let (key, asked) = (self.key, IdempotencyKey { id: RequestId(self.dice.bytes()), ..self.asked.clone() });
-            let allows = Errand::of_root(self.scene, Operation::AllowCertificate, self.dice);
-            let allows = allows.run(node(self.scene, self.dice), move |life, ctx| {
-                Box::pin(async move { life.node.service().allow_certificate(ctx, (key, Some(asked))).await })
+            let (key, idempotency_key) =
+                (self.key, IdempotencyKey { id: RequestId(self.prng.bytes()), ..self.idempotency_key.clone() });
+            let call = ApiCall::as_root(self.sim, Operation::AllowCertificate, self.prng);
+            let call = call.run(random_node(self.sim, self.prng), move |process, ctx| {
+                Box::pin(
+                    async move { process.node.service().allow_certificate(ctx, (key, Some(idempotency_key))).await },
+                )
             });
-            let visited = allows.await;
-            if visited.served || visited.answer.is_some() {
-                let wanted = usize::from(APPROVALS).min(self.scene.quorum_at_least());
-                let good = !visited.served || approved.len() >= wanted;
-                let by = approved.len();
-                self.scene
-                    .board
-                    .expect(Invariant::Approved, good, || format!("a call was executed with only {by} approvals"));
+            let result = call.await;
+            if result.served || result.answer.is_some() {
+                let required = usize::from(APPROVALS_REQUIRED).min(self.sim.approval_quorum_min());
+                let good = !result.served || approved.len() >= required;
+                let approval_count = approved.len();
+                self.sim.violations.check(Invariant::Approvals, good, || {
+                    format!("a call was executed with only {approval_count} approvals")
+                });
             }
-            if let Some(Ok(_)) = visited.answer {
-                self.scene.count(|tally| tally.approved += 1);
-                return self.scene.trace.tell(0, "an approved call was executed");
+            if let Some(Ok(_)) = result.answer {
+                self.sim.update_stats(|stats| stats.approved_calls += 1);
+                return self.sim.trace.log_event(0, "an approved call was executed");
             }
-            tokio::time::sleep(Duration::from_millis(self.dice.roll(200..8_000))).await;
-            if self.dice.once_in(2) {
-                self.is_looked_at(&mut approved).await;
+            tokio::time::sleep(Duration::from_millis(self.prng.in_range(200..8_000))).await;
+            if self.prng.once_in(2) {
+                self.approve_as_random_custodian(&mut approved).await;
             }
         }
     }
 
     /// A random custodian approves the call. One time in four, the approval carries the signature of another custodian.
-    async fn is_looked_at(&self, approved: &mut BTreeSet<usize>) {
-        let custodians = &self.scene.custodians;
-        let holder = self.dice.roll(0..custodians.len() as u64) as usize;
-        let true_one = !self.dice.once_in(4);
-        let guest = &custodians[holder].guest;
-        let errand = |operation| Errand { guest, ..Errand::of_root(self.scene, operation, self.dice) };
-        let Some(petition) = self.found(&errand(Operation::ListApprovals)).await else { return };
-        let signer = if true_one { holder } else { (holder + 1) % custodians.len() };
+    async fn approve_as_random_custodian(&self, approved: &mut BTreeSet<usize>) {
+        let custodians = &self.sim.custodians;
+        let holder = self.prng.in_range(0..custodians.len() as u64) as usize;
+        let is_honest = !self.prng.once_in(4);
+        let principal = &custodians[holder].principal;
+        let new_call = |operation| ApiCall { principal, ..ApiCall::as_root(self.sim, operation, self.prng) };
+        let Some(petition) = self.find_pending_approval(&new_call(Operation::ListApprovals)).await else { return };
+        let signer = if is_honest { holder } else { (holder + 1) % custodians.len() };
         let signature = sign(&custodians[signer].signing, &petition.signed_bytes());
-        if true_one {
+        if is_honest {
             // From here on the approval may count, even if the response is lost.
             approved.insert(holder);
         }
-        let req = ApproveRequestRequest { id: petition.number(), signature };
-        let approves = errand(Operation::ApproveRequest);
-        let approves = approves.run(node(self.scene, self.dice), |life, ctx| {
-            Box::pin(async move { life.node.service().approve_request(ctx, req).await })
+        let request = ApproveRequestRequest { id: petition.approval_id(), signature };
+        let call = new_call(Operation::ApproveRequest);
+        let call = call.run(random_node(self.sim, self.prng), |process, ctx| {
+            Box::pin(async move { process.node.service().approve_request(ctx, request).await })
         });
-        let served = approves.await.served;
-        if !true_one && served {
-            self.scene.board.broke(Invariant::Approved, "an approval signed by another custodian was accepted".into());
+        let served = call.await.served;
+        if !is_honest && served {
+            self.sim
+                .violations
+                .report(Invariant::Approvals, "an approval signed by another custodian was accepted".into());
         }
     }
 
     /// Finds this call in the list of approvals.
-    async fn found(&self, errand: &Errand<'_>) -> Option<PendingApproval> {
-        let listed = errand.run(node(self.scene, self.dice), |life, ctx| {
-            Box::pin(async move { life.node.service().list_approvals(ctx, None).await })
+    async fn find_pending_approval(&self, call: &ApiCall<'_>) -> Option<PendingApproval> {
+        let listed = call.run(random_node(self.sim, self.prng), |process, ctx| {
+            Box::pin(async move { process.node.service().list_approvals(ctx, None).await })
         });
-        let listed = listed.await.answer?.ok()?.petitions.petitions;
-        listed.into_iter().map(|(one, _)| one.petition).find(|petition| petition.body == *self.asked.body)
+        let listed = listed.await.answer?.ok()?.pending.entries;
+        listed.into_iter().map(|(one, _)| one.pending).find(|petition| petition.body == *self.idempotency_key.body)
     }
 }

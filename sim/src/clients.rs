@@ -1,20 +1,20 @@
 //! The main workload: clients that use keys, and an administrator who revokes and restores their rights. Each records
 //! its requests and their outcomes in the history.
 
+mod batches;
 mod chunks;
-mod many;
 
-use crate::api::{Errand, Visited};
-use crate::dice::Dice;
-use crate::history::{Ask, Attempt, Deed, Moment, Seen};
-use crate::invariants::ciphertexts::Kept;
+use crate::api::{ApiCall, CallResult};
+use crate::cluster::SimProcess;
+use crate::credentials::SimPrincipal;
+use crate::history::{ClientOperation, ClientOutcome, HistoryEntry, NodeAttempt, Timestamp};
+use crate::invariants::ciphertexts::IssuedCiphertext;
 use crate::invariants::revocation::RightsChange;
-use crate::papers::Guest;
-use crate::scene::Scene;
-use crate::test_cluster::Life;
-use claviger_core::ciphertext::{Ciphertext, CiphertextHeader, Context};
+use crate::prng::Prng;
+use crate::simulation::Simulation;
+use claviger_core::ciphertext::{Ciphertext, CiphertextHeader, EncryptionContext};
 use claviger_core::decide::UpdateKeyRequest;
-use claviger_core::decide::{IdempotencyKey, Role};
+use claviger_core::decide::{CallerRoles, IdempotencyKey};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::key::{Algorithm, KeyRecord, Labels};
 use claviger_core::name::{KeyName, NodeId, RequestId};
@@ -22,8 +22,8 @@ use claviger_core::policy::UseSet;
 use claviger_core::policy::{KeyGrant, Operation, RoleKind, RoleSet};
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{
-    CreateRequest, DecryptRequest, DeleteRoleRequest, EncryptRequest, KeyRequest, ReadOptions, RequestContext,
-    RequestStamp, SetRoleRequest, UpdateRequest,
+    CreateKeyParams, DecryptRequest, DeleteRoleRequest, EncryptRequest, KeyRequest, OptionalIdempotencyKey,
+    ReadOptions, RequestContext, SetRoleRequest, UpdateKeyParams,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,481 +31,547 @@ use std::time::Duration;
 /// Most attempts of one change.
 const ATTEMPTS_MAX: usize = 6;
 /// After one operation in this many, a client also sends a re-encryption, a batch or a pipeline.
-const MANY_ONCE_IN: u64 = 10;
+const BATCH_ONCE_IN: u64 = 10;
 /// After one operation in this many, a client also encrypts or decrypts a chunk stream.
 const CHUNKS_ONCE_IN: u64 = 20;
 
 /// A simulated program that uses keys.
-pub struct Client {
-    scene: Arc<Scene>,
+pub struct SimClient {
+    sim: Arc<Simulation>,
     number: u64,
-    dice: Dice,
+    prng: Prng,
     /// Generates plaintexts. It is separate so that they do not shift other random choices.
-    plaintexts: Dice,
+    plaintext_prng: Prng,
     /// For re-encryptions, batches and pipelines.
-    many: Dice,
+    batch_prng: Prng,
     /// For chunk streams.
-    chunks: Dice,
+    chunk_prng: Prng,
     /// The highest revision in any response so far.
     revision: u64,
     /// Keys that this client has disabled and will enable again.
-    stopped: Vec<u64>,
+    disabled_keys: Vec<u64>,
 }
 
 /// The response to a change: the key, and the revision.
-type Changed = (KeyRecord, u64);
+type KeyResponse = (KeyRecord, u64);
 
-impl Client {
+impl SimClient {
     /// Creates client `number`. `purpose` is part of the seed of its generators, so each instance of a client draws
     /// other values.
-    pub fn new(scene: &Arc<Scene>, number: u64, purpose: &str) -> Client {
-        let dice = scene.dice(&format!("client {number}, {purpose}"));
-        let plaintexts = scene.dice(&format!("plaintexts of client {number}, {purpose}"));
-        let many = scene.dice(&format!("many items of client {number}, {purpose}"));
-        let chunks = scene.dice(&format!("chunks of client {number}, {purpose}"));
-        Client { scene: scene.clone(), number, dice, plaintexts, many, chunks, revision: 0, stopped: Vec::new() }
+    pub fn new(sim: &Arc<Simulation>, number: u64, purpose: &str) -> SimClient {
+        let prng = sim.prng(&format!("client {number}, {purpose}"));
+        let plaintext_prng = sim.prng(&format!("plaintexts of client {number}, {purpose}"));
+        let batch_prng = sim.prng(&format!("many items of client {number}, {purpose}"));
+        let chunk_prng = sim.prng(&format!("chunks of client {number}, {purpose}"));
+        SimClient {
+            sim: sim.clone(),
+            number,
+            prng,
+            plaintext_prng,
+            batch_prng,
+            chunk_prng,
+            revision: 0,
+            disabled_keys: Vec::new(),
+        }
     }
 
     /// Runs random operations until the load ends.
-    pub async fn work(mut self) {
-        while !self.scene.is_over() {
-            tokio::time::sleep(Duration::from_millis(self.dice.roll(0..self.scene.plan.pause_ms))).await;
-            let keys = self.scene.keys_of(self.number);
-            let Some(key) = self.dice.pick(&keys).copied() else { return };
-            self.operate(key).await;
-            if self.many.once_in(MANY_ONCE_IN) {
-                self.ask_many(key).await;
+    pub async fn run(mut self) {
+        while !self.sim.is_load_over() {
+            tokio::time::sleep(Duration::from_millis(self.prng.in_range(0..self.sim.plan.pause_ms))).await;
+            let keys = self.sim.client_keys(self.number);
+            let Some(key) = self.prng.pick(&keys).copied() else { return };
+            self.operate_and_read_back(key).await;
+            if self.batch_prng.once_in(BATCH_ONCE_IN) {
+                self.run_batch_operation(key).await;
             }
-            if self.chunks.once_in(CHUNKS_ONCE_IN) {
-                self.pass_chunks(key).await;
+            if self.chunk_prng.once_in(CHUNKS_ONCE_IN) {
+                self.run_chunk_operation(key).await;
             }
         }
     }
 
     /// Runs one operation. If the revision advanced, it often reads the key right away, on a random node.
-    async fn operate(&mut self, key: u64) {
+    async fn operate_and_read_back(&mut self, key: u64) {
         let revision = self.revision;
-        self.begin(key).await;
-        if self.revision > revision && self.dice.once_in(2) {
-            self.read(key).await;
+        self.run_random_operation(key).await;
+        if self.revision > revision && self.prng.once_in(2) {
+            self.read_key(key).await;
         }
     }
 
-    async fn begin(&mut self, key: u64) {
-        if let Some(at) = self.stopped.iter().position(|k| *k == key)
-            && !self.dice.once_in(4)
+    async fn run_random_operation(&mut self, key: u64) {
+        if let Some(at) = self.disabled_keys.iter().position(|k| *k == key)
+            && !self.prng.once_in(4)
         {
-            self.stopped.swap_remove(at);
-            self.change(key, Ask::Enable).await;
+            self.disabled_keys.swap_remove(at);
+            self.change_key(key, ClientOperation::Enable).await;
             return;
         }
-        match self.dice.roll(0..100) {
+        match self.prng.in_range(0..100) {
             0..8 => {
-                let label = self.scene.label();
-                self.change(key, Ask::Create { label }).await;
+                let label = self.sim.next_label();
+                self.change_key(key, ClientOperation::Create { label }).await;
             }
             8..18 => {
-                self.change(key, Ask::Rotate).await;
+                self.change_key(key, ClientOperation::Rotate).await;
             }
             18..24 => {
-                self.stopped.push(key);
-                self.change(key, Ask::Disable).await;
+                self.disabled_keys.push(key);
+                self.change_key(key, ClientOperation::Disable).await;
             }
             24..32 => {
-                let label = self.scene.label();
-                self.change(key, Ask::Relabel { label }).await;
+                let label = self.sim.next_label();
+                self.change_key(key, ClientOperation::Relabel { label }).await;
             }
-            32..50 => self.read(key).await,
+            32..50 => self.read_key(key).await,
             50..78 => self.encrypt(key).await,
             _ => self.decrypt(key).await,
         }
     }
 
-    fn node(&self) -> NodeId {
-        *self.dice.pick(&self.scene.cluster.all()).expect("a cluster has nodes")
+    fn random_node(&self) -> NodeId {
+        *self.prng.pick(&self.sim.cluster.node_ids()).expect("a cluster has nodes")
     }
 
-    fn patience(&self) -> Duration {
-        Duration::from_millis(self.dice.roll(500..self.scene.plan.patience_ms.max(1_000)))
+    fn random_timeout(&self) -> Duration {
+        Duration::from_millis(self.prng.in_range(500..self.sim.plan.client_timeout_ms_max.max(1_000)))
     }
 
-    fn errand<'a>(&'a self, guest: &'a Guest, operation: Operation) -> Errand<'a> {
-        Errand { cluster: &self.scene.cluster, guest, operation, patience: self.patience(), dice: &self.dice }
+    fn new_call<'a>(&'a self, principal: &'a SimPrincipal, operation: Operation) -> ApiCall<'a> {
+        ApiCall { cluster: &self.sim.cluster, principal, operation, timeout: self.random_timeout(), prng: &self.prng }
     }
 
-    fn read_ask(&self, stale_ms: u32) -> ReadOptions {
-        let min_revision = if self.dice.once_in(2) { self.revision } else { 0 };
+    fn random_read_options(&self, stale_ms: u32) -> ReadOptions {
+        let min_revision = if self.prng.once_in(2) { self.revision } else { 0 };
         ReadOptions { min_revision, allow_stale_ms: stale_ms }
     }
 
-    fn stale_ms(&self) -> u32 {
-        if self.dice.once_in(8) { self.dice.roll(1..2_000) as u32 } else { 0 }
+    fn random_stale_ms(&self) -> u32 {
+        if self.prng.once_in(8) { self.prng.in_range(1..2_000) as u32 } else { 0 }
     }
 
     /// Changes a key, with or without a request id. Without one, it does not retry after an unknown outcome.
-    pub async fn change(&mut self, key: u64, req: Ask) -> Seen {
-        let began = self.scene.trace.moment();
-        let request: RequestStamp = (!self.dice.once_in(3))
-            .then(|| IdempotencyKey::new(RequestId(self.dice.bytes()), format!("{key} {req:?}").as_bytes()));
+    pub async fn change_key(&mut self, key: u64, op: ClientOperation) -> ClientOutcome {
+        let invoked = self.sim.trace.timestamp();
+        let idempotency_key: OptionalIdempotencyKey = (!self.prng.once_in(3))
+            .then(|| IdempotencyKey::new(RequestId(self.prng.bytes()), format!("{key} {op:?}").as_bytes()));
         let (mut attempts, mut unknown) = (Vec::new(), false);
-        let mut seen = Seen::NotDone;
+        let mut outcome = ClientOutcome::NotDone;
         let mut revision = 0;
         for _ in 0..ATTEMPTS_MAX {
-            let visited = self.ask_change(key, req, request.clone()).await;
-            attempts.extend(attempt(&visited));
-            (seen, revision) = told(visited);
-            unknown |= seen == Seen::Unknown;
-            if !matches!(seen, Seen::Unknown | Seen::NotDone) || (unknown && request.is_none()) || self.scene.is_over()
+            let result = self.send_change(key, op, idempotency_key.clone()).await;
+            attempts.extend(to_attempt(&result));
+            (outcome, revision) = to_outcome(result);
+            unknown |= outcome == ClientOutcome::Unknown;
+            if !matches!(outcome, ClientOutcome::Unknown | ClientOutcome::NotDone)
+                || (unknown && idempotency_key.is_none())
+                || self.sim.is_load_over()
             {
                 break;
             }
-            tokio::time::sleep(Duration::from_millis(self.dice.roll(50..1_500))).await;
+            tokio::time::sleep(Duration::from_millis(self.prng.in_range(50..1_500))).await;
         }
-        if matches!(seen, Seen::NotDone | Seen::Denied) && unknown {
-            seen = Seen::Unknown;
+        if matches!(outcome, ClientOutcome::NotDone | ClientOutcome::Denied) && unknown {
+            outcome = ClientOutcome::Unknown;
         }
-        let ended = (seen != Seen::Unknown).then(|| self.scene.trace.moment());
-        self.learn(key, &seen, revision);
-        let left = self.scene.trace.moment();
-        let deed = Deed { client: self.number, key, req, began, ended, left, seen: seen.clone(), revision, attempts };
-        self.scene.did(deed);
-        seen
-    }
-
-    async fn ask_change(&self, key: u64, req: Ask, request: RequestStamp) -> Visited<Changed> {
-        let name = self.scene.keys[key as usize].clone();
-        let operation = match req {
-            Ask::Create { .. } => Operation::CreateKey,
-            Ask::Rotate => Operation::RotateKey,
-            Ask::Disable => Operation::DisableKey,
-            Ask::Enable => Operation::EnableKey,
-            Ask::Relabel { .. } => Operation::UpdateKey,
-            Ask::Get | Ask::Encrypt { .. } | Ask::Decrypt { .. } => unreachable!("not a change"),
+        let completed = (outcome != ClientOutcome::Unknown).then(|| self.sim.trace.timestamp());
+        self.observe_outcome(key, &outcome, revision);
+        let stopped_waiting = self.sim.trace.timestamp();
+        let entry = HistoryEntry {
+            client: self.number,
+            key,
+            op,
+            invoked,
+            completed,
+            stopped_waiting,
+            outcome: outcome.clone(),
+            revision,
+            attempts,
         };
-        let errand = self.errand(&self.scene.root, operation);
-        let visited =
-            errand.run(self.node(), move |life, ctx| Box::pin(make_change(life, ctx, name, req, request))).await;
-        self.asked_to_change(&visited);
-        visited
+        self.sim.record_operation(entry);
+        outcome
     }
 
-    async fn read(&mut self, key: u64) {
-        let (began, read) = (self.scene.trace.moment(), self.read_ask(0));
-        let name = self.scene.keys[key as usize].clone();
-        let errand = self.errand(&self.scene.root, Operation::GetKey);
-        let visited = errand.run(self.node(), move |life, ctx| {
+    async fn send_change(
+        &self,
+        key: u64,
+        op: ClientOperation,
+        idempotency_key: OptionalIdempotencyKey,
+    ) -> CallResult<KeyResponse> {
+        let name = self.sim.keys[key as usize].clone();
+        let operation = match op {
+            ClientOperation::Create { .. } => Operation::CreateKey,
+            ClientOperation::Rotate => Operation::RotateKey,
+            ClientOperation::Disable => Operation::DisableKey,
+            ClientOperation::Enable => Operation::EnableKey,
+            ClientOperation::Relabel { .. } => Operation::UpdateKey,
+            ClientOperation::Get | ClientOperation::Encrypt { .. } | ClientOperation::Decrypt { .. } => {
+                unreachable!("not a change")
+            }
+        };
+        let call = self.new_call(&self.sim.root, operation);
+        let result = call
+            .run(self.random_node(), move |process, ctx| {
+                Box::pin(execute_change(process, ctx, name, op, idempotency_key))
+            })
+            .await;
+        self.check_change_against_seal(&result);
+        result
+    }
+
+    async fn read_key(&mut self, key: u64) {
+        let (invoked, read) = (self.sim.trace.timestamp(), self.random_read_options(0));
+        let name = self.sim.keys[key as usize].clone();
+        let call = self.new_call(&self.sim.root, Operation::GetKey);
+        let result = call.run(self.random_node(), move |process, ctx| {
             Box::pin(
-                async move { life.node.service().get_key(ctx, (name, read)).await.map(|((key, _), r, _)| (key, r)) },
+                async move { process.node.service().get_key(ctx, (name, read)).await.map(|((key, _), r, _)| (key, r)) },
             )
         });
-        let visited = visited.await;
-        self.asked(&visited, 0);
-        let attempts = attempt(&visited).into_iter().collect();
-        let (seen, revision) = told(visited);
-        self.finish(key, Ask::Get, began, seen, (revision, read), attempts);
+        let result = result.await;
+        self.check_read_against_seal(&result, 0);
+        let attempts = to_attempt(&result).into_iter().collect();
+        let (outcome, revision) = to_outcome(result);
+        self.record_read(key, ClientOperation::Get, invoked, outcome, (revision, read), attempts);
     }
 
     /// Records a call that changes nothing in the history.
-    fn finish(
+    fn record_read(
         &mut self,
         key: u64,
-        req: Ask,
-        began: Moment,
-        seen: Seen,
+        op: ClientOperation,
+        invoked: Timestamp,
+        outcome: ClientOutcome,
         read: (u64, ReadOptions),
-        attempts: Vec<Attempt>,
+        attempts: Vec<NodeAttempt>,
     ) {
-        let seen = if seen == Seen::Unknown { Seen::NotDone } else { seen };
-        let (revision, asked) = read;
+        let outcome = if outcome == ClientOutcome::Unknown { ClientOutcome::NotDone } else { outcome };
+        let (revision, read_options) = read;
         if revision > 0 {
-            self.scene.invariants.time.answer(self.number, asked.min_revision, revision);
+            self.sim.invariants.time.check_response_revision(self.number, read_options.min_revision, revision);
         }
-        self.learn(key, &seen, revision);
-        let left = self.scene.trace.moment();
-        let ended = Some(left);
-        self.scene.did(Deed { client: self.number, key, req, began, ended, left, seen, revision, attempts });
+        self.observe_outcome(key, &outcome, revision);
+        let stopped_waiting = self.sim.trace.timestamp();
+        let completed = Some(stopped_waiting);
+        self.sim.record_operation(HistoryEntry {
+            client: self.number,
+            key,
+            op,
+            invoked,
+            completed,
+            stopped_waiting,
+            outcome,
+            revision,
+            attempts,
+        });
     }
 
-    fn learn(&mut self, key: u64, seen: &Seen, revision: u64) {
+    fn observe_outcome(&mut self, key: u64, outcome: &ClientOutcome, revision: u64) {
         self.revision = self.revision.max(revision);
-        if let Seen::Key(record) = seen {
-            self.scene.invariants.versions.record(key, record);
+        if let ClientOutcome::Key(record) = outcome {
+            self.sim.invariants.versions.check_record(key, record);
         }
     }
 
-    fn asked<T>(&self, visited: &Visited<T>, stale_ms: u32) {
-        self.was_asked(visited, visited.handed, stale_ms);
+    fn check_read_against_seal<T>(&self, result: &CallResult<T>, stale_ms: u32) {
+        self.check_against_seal(result, result.responded, stale_ms);
     }
 
     /// A node that was sealed during a change may still acknowledge it: the change has happened, and the response
     /// reveals no secret.
-    fn asked_to_change<T>(&self, visited: &Visited<T>) {
-        self.was_asked(visited, None, 0);
+    fn check_change_against_seal<T>(&self, result: &CallResult<T>) {
+        self.check_against_seal(result, None, 0);
     }
 
-    fn was_asked<T>(&self, visited: &Visited<T>, handed: Option<Moment>, stale_ms: u32) {
-        if let (Some(received), true) = (visited.received, visited.answer.is_some() || visited.served) {
+    fn check_against_seal<T>(&self, result: &CallResult<T>, responded: Option<Timestamp>, stale_ms: u32) {
+        if let (Some(received), true) = (result.received, result.answer.is_some() || result.served) {
             let stale = Duration::from_millis(stale_ms.into());
-            self.scene.invariants.sealed.asked(visited.node, (received, handed), stale, visited.served);
+            self.sim.invariants.sealed.check_request(result.node, (received, responded), stale, result.served);
         }
     }
 
     async fn encrypt(&mut self, key: u64) {
-        let (began, stale_ms) = (self.scene.trace.moment(), self.stale_ms());
-        let read = self.read_ask(stale_ms);
-        let plaintext = self.plaintext(&self.dice);
-        let pair = self.dice.once_in(2).then(|| format!("context {}", self.dice.roll(0..1_000)));
-        let name = self.scene.keys[key as usize].clone();
-        let job = Encryption { scene: self.scene.clone(), key, name, plaintext, pair, read };
-        let errand = self.errand(&self.scene.clients[self.number as usize], Operation::Encrypt);
-        let visited = errand.run(self.node(), move |life, ctx| Box::pin(job.run(life, ctx))).await;
-        self.asked(&visited, stale_ms);
-        let attempts = attempt(&visited).into_iter().collect();
-        let (seen, revision) = match visited.answer {
-            Some(Ok(kept)) => self.keep(kept),
-            Some(Err(why)) => (refused(&why), 0),
-            None => (Seen::NotDone, 0),
+        let (invoked, stale_ms) = (self.sim.trace.timestamp(), self.random_stale_ms());
+        let read = self.random_read_options(stale_ms);
+        let plaintext = self.random_plaintext(&self.prng);
+        let context_value = self.prng.once_in(2).then(|| format!("context {}", self.prng.in_range(0..1_000)));
+        let name = self.sim.keys[key as usize].clone();
+        let job = EncryptJob { sim: self.sim.clone(), key, name, plaintext, context_value, read };
+        let call = self.new_call(&self.sim.clients[self.number as usize], Operation::Encrypt);
+        let result = call.run(self.random_node(), move |process, ctx| Box::pin(job.run(process, ctx))).await;
+        self.check_read_against_seal(&result, stale_ms);
+        let attempts = to_attempt(&result).into_iter().collect();
+        let (outcome, revision) = match result.answer {
+            Some(Ok(stored)) => self.store_ciphertext(stored),
+            Some(Err(error)) => (classify_error(&error), 0),
+            None => (ClientOutcome::NotDone, 0),
         };
-        self.finish(key, Ask::Encrypt { stale_ms }, began, seen, (revision, read), attempts);
+        self.record_read(key, ClientOperation::Encrypt { stale_ms }, invoked, outcome, (revision, read), attempts);
     }
 
     /// Stores a ciphertext for later decryption. Returns the outcome that its header shows, and the response's
     /// revision.
-    fn keep(&self, kept: Kept) -> (Seen, u64) {
-        let header = *Ciphertext::parse(&kept.ciphertext).expect("parsed once before").header();
-        let (version, revision) = (kept.version, kept.revision);
-        self.scene.invariants.clear.look("a ciphertext", &kept.ciphertext);
-        self.scene.invariants.ciphertexts.keep(kept);
-        (Seen::Encrypted { id: header.key, version, material: header.material }, revision)
+    fn store_ciphertext(&self, stored: IssuedCiphertext) -> (ClientOutcome, u64) {
+        let header = *Ciphertext::parse(&stored.ciphertext).expect("parsed once before").header();
+        let (version, revision) = (stored.version, stored.revision);
+        self.sim.invariants.secret_leak.scan("a ciphertext", &stored.ciphertext);
+        self.sim.invariants.ciphertexts.add(stored);
+        (ClientOutcome::Encrypted { id: header.key, version, material: header.material }, revision)
     }
 
     /// Unique random bytes. The secret-leak checker reports them wherever they appear unencrypted.
-    fn plaintext(&self, dice: &Dice) -> Vec<u8> {
-        let width = dice.spread(1, 300) as usize;
-        let blocks = std::iter::repeat_with(|| self.plaintexts.bytes::<32>()).flatten();
+    fn random_plaintext(&self, prng: &Prng) -> Vec<u8> {
+        let width = prng.log_uniform(1, 300) as usize;
+        let blocks = std::iter::repeat_with(|| self.plaintext_prng.bytes::<32>()).flatten();
         let plaintext: Vec<u8> = blocks.take(width).collect();
-        self.scene.invariants.clear.watch_briefly(&format!("a plaintext of client {}", self.number), &plaintext);
+        self.sim.invariants.secret_leak.watch_briefly(&format!("a plaintext of client {}", self.number), &plaintext);
         plaintext
     }
 
     async fn decrypt(&mut self, key: u64) {
-        let Some(kept) = self.scene.invariants.ciphertexts.some(key, &self.dice) else { return };
-        let (node, stale_ms) = (self.node(), self.stale_ms());
-        let elsewhere = self.dice.once_in(10);
-        self.decrypt_at(node, kept, stale_ms, elsewhere).await;
+        let Some(stored) = self.sim.invariants.ciphertexts.pick_random(key, &self.prng) else { return };
+        let (node, stale_ms) = (self.random_node(), self.random_stale_ms());
+        let wrong_context = self.prng.once_in(10);
+        self.decrypt_at(node, stored, stale_ms, wrong_context).await;
     }
 
     /// Decrypts a stored ciphertext on `node`, with the right context or a wrong one.
-    pub async fn decrypt_at(&mut self, node: NodeId, kept: Kept, stale_ms: u32, elsewhere: bool) -> Seen {
-        let (key, began, read) = (kept.key, self.scene.trace.moment(), self.read_ask(stale_ms));
-        let name = self.scene.keys[key as usize].clone();
-        let pair = if elsewhere { Some("another context".to_owned()) } else { kept.context.clone() };
-        let req = DecryptRequest {
+    pub async fn decrypt_at(
+        &mut self,
+        node: NodeId,
+        stored: IssuedCiphertext,
+        stale_ms: u32,
+        wrong_context: bool,
+    ) -> ClientOutcome {
+        let (key, invoked, read) = (stored.key, self.sim.trace.timestamp(), self.random_read_options(stale_ms));
+        let name = self.sim.keys[key as usize].clone();
+        let context_value = if wrong_context { Some("another context".to_owned()) } else { stored.context.clone() };
+        let request = DecryptRequest {
             name,
             version: 0,
-            ciphertext: kept.ciphertext.clone(),
-            context: context(pair.as_deref()),
+            ciphertext: stored.ciphertext.clone(),
+            context: encryption_context(context_value.as_deref()),
             read,
         };
-        let errand = self.errand(&self.scene.clients[self.number as usize], Operation::Decrypt);
-        let visited = errand.run(node, move |life, ctx| {
+        let call = self.new_call(&self.sim.clients[self.number as usize], Operation::Decrypt);
+        let result = call.run(node, move |process, ctx| {
             Box::pin(async move {
-                let (clear, revision) = life.node.service().decrypt(ctx, req).await?;
+                let (clear, revision) = process.node.service().decrypt(ctx, request).await?;
                 Ok((clear.plaintext.expose().to_vec(), revision))
             })
         });
-        let visited = visited.await;
-        self.asked(&visited, stale_ms);
-        let attempts = attempt(&visited).into_iter().collect();
-        let (answer, revision) = match visited.answer {
+        let result = result.await;
+        self.check_read_against_seal(&result, stale_ms);
+        let attempts = to_attempt(&result).into_iter().collect();
+        let (answer, revision) = match result.answer {
             Some(Ok((plaintext, revision))) => (Some(Ok(plaintext)), revision),
-            Some(Err(why)) => (Some(Err(why)), 0),
+            Some(Err(error)) => (Some(Err(error)), 0),
             None => (None, 0),
         };
-        let ciphertexts = &self.scene.invariants.ciphertexts;
+        let ciphertexts = &self.sim.invariants.ciphertexts;
         match &answer {
-            Some(answer) if elsewhere => ciphertexts.opened_elsewhere(node, &kept, answer),
+            Some(answer) if wrong_context => ciphertexts.check_wrong_context(node, &stored, answer),
             // A stale read may not see the key version yet.
-            Some(answer) if stale_ms == 0 || answer.is_ok() => ciphertexts.opened(node, &kept, answer),
+            Some(answer) if stale_ms == 0 || answer.is_ok() => ciphertexts.check_decryption(node, &stored, answer),
             Some(_) | None => {}
         }
-        let seen = match answer {
-            Some(Ok(_)) => Seen::Decrypted,
-            Some(Err(why)) => refused(&why),
-            None => Seen::NotDone,
+        let outcome = match answer {
+            Some(Ok(_)) => ClientOutcome::Decrypted,
+            Some(Err(error)) => classify_error(&error),
+            None => ClientOutcome::NotDone,
         };
-        let req = Ask::Decrypt { version: kept.version, stale_ms };
-        self.finish(key, req, began, seen.clone(), (revision, read), attempts);
-        seen
+        let op = ClientOperation::Decrypt { version: stored.version, stale_ms };
+        self.record_read(key, op, invoked, outcome.clone(), (revision, read), attempts);
+        outcome
     }
 }
 
 /// The part of an encrypt call that runs on the node.
-struct Encryption {
-    scene: Arc<Scene>,
+struct EncryptJob {
+    sim: Arc<Simulation>,
     key: u64,
     name: KeyName,
     plaintext: Vec<u8>,
-    pair: Option<String>,
+    context_value: Option<String>,
     read: ReadOptions,
 }
 
-impl Encryption {
-    async fn run(self, life: Life, ctx: &RequestContext) -> Result<Kept, Error> {
-        let Encryption { scene, key, name, plaintext, pair, read } = self;
-        let req = EncryptRequest {
+impl EncryptJob {
+    async fn run(self, process: SimProcess, ctx: &RequestContext) -> Result<IssuedCiphertext, Error> {
+        let EncryptJob { sim, key, name, plaintext, context_value, read } = self;
+        let request = EncryptRequest {
             name,
-            plaintext: SecretBytes::take(plaintext.clone()),
-            context: context(pair.as_deref()),
+            plaintext: SecretBytes::from_vec(plaintext.clone()),
+            context: encryption_context(context_value.as_deref()),
             read,
         };
-        let (sealed, revision) = life.node.service().encrypt(ctx, req).await?;
-        made(&scene, &life, key, &sealed.ciphertext);
-        Ok(Kept { key, version: sealed.version, ciphertext: sealed.ciphertext, plaintext, context: pair, revision })
+        let (sealed, revision) = process.node.service().encrypt(ctx, request).await?;
+        check_new_ciphertext(&sim, &process, key, &sealed.ciphertext);
+        Ok(IssuedCiphertext {
+            key,
+            version: sealed.version,
+            ciphertext: sealed.ciphertext,
+            plaintext,
+            context: context_value,
+            revision,
+        })
     }
 }
 
 /// Checks the nonce and key version of a new ciphertext. Runs on the node that created it, right after the encryption.
-fn made(scene: &Scene, life: &Life, key: u64, ciphertext: &[u8]) {
-    made_with(
-        scene,
-        life,
+fn check_new_ciphertext(sim: &Simulation, process: &SimProcess, key: u64, ciphertext: &[u8]) {
+    check_new_header(
+        sim,
+        process,
         key,
         Ciphertext::parse(ciphertext).expect("a node returns a well-formed ciphertext").header(),
     );
 }
 
 /// Like [`check_new_ciphertext`], given only the header.
-fn made_with(scene: &Scene, life: &Life, key: u64, header: &CiphertextHeader) {
-    scene.invariants.nonces.ciphertext(header);
-    if let Some(eye) = scene.eye.get() {
-        let committed = eye.key(&life.node.ledger().view(), &scene.keys[key as usize]);
+fn check_new_header(sim: &Simulation, process: &SimProcess, key: u64, header: &CiphertextHeader) {
+    sim.invariants.nonces.check_unique(header);
+    if let Some(oracle) = sim.oracle.get() {
+        let committed = oracle.read_key(&process.node.ledger().view(), &sim.keys[key as usize]);
         let (id, version, material) = (header.key, header.version, header.material);
-        scene.invariants.versions.encrypted(key, id, version, material, committed.as_ref());
+        sim.invariants.versions.check_encryption(key, id, version, material, committed.as_ref());
     }
 }
 
-async fn make_change(
-    life: Life,
+async fn execute_change(
+    process: SimProcess,
     ctx: &RequestContext,
     name: KeyName,
-    req: Ask,
-    request: RequestStamp,
-) -> Result<Changed, Error> {
-    let service = life.node.service();
-    match req {
-        Ask::Create { label } => {
-            let req = CreateRequest {
+    op: ClientOperation,
+    idempotency_key: OptionalIdempotencyKey,
+) -> Result<KeyResponse, Error> {
+    let service = process.node.service();
+    match op {
+        ClientOperation::Create { label } => {
+            let request = CreateKeyParams {
                 name,
                 algorithm: Algorithm::Aes256Gcm,
-                labels: labels(label),
+                labels: numbered_labels(label),
                 options: Default::default(),
-                request,
+                idempotency_key,
             };
-            service.create_key(ctx, req).await
+            service.create_key(ctx, request).await
         }
-        Ask::Rotate => service.rotate_key(ctx, KeyRequest { name, request }).await,
-        Ask::Disable => service.disable_key(ctx, KeyRequest { name, request }).await,
-        Ask::Enable => service.enable_key(ctx, KeyRequest { name, request }).await,
-        Ask::Relabel { label } => {
-            let labels = Some(labels(label));
-            let req = UpdateRequest { name, change: UpdateKeyRequest { labels, ..Default::default() }, request };
-            service.update_key(ctx, req).await
+        ClientOperation::Rotate => service.rotate_key(ctx, KeyRequest { name, idempotency_key }).await,
+        ClientOperation::Disable => service.disable_key(ctx, KeyRequest { name, idempotency_key }).await,
+        ClientOperation::Enable => service.enable_key(ctx, KeyRequest { name, idempotency_key }).await,
+        ClientOperation::Relabel { label } => {
+            let labels = Some(numbered_labels(label));
+            let request =
+                UpdateKeyParams { name, change: UpdateKeyRequest { labels, ..Default::default() }, idempotency_key };
+            service.update_key(ctx, request).await
         }
-        Ask::Get | Ask::Encrypt { .. } | Ask::Decrypt { .. } => unreachable!("not a change"),
+        ClientOperation::Get | ClientOperation::Encrypt { .. } | ClientOperation::Decrypt { .. } => {
+            unreachable!("not a change")
+        }
     }
 }
 
-fn labels(label: u32) -> Labels {
+fn numbered_labels(label: u32) -> Labels {
     Labels::from([("n".parse().expect("a name"), label.to_string().parse().expect("digits are a name"))])
 }
 
-fn context(pair: Option<&str>) -> Context {
-    pair.map_or_else(Context::empty, |value| Context::new(&[("what", value)]).expect("one short pair"))
+fn encryption_context(context_value: Option<&str>) -> EncryptionContext {
+    context_value.map_or_else(EncryptionContext::empty, |value| {
+        EncryptionContext::new(&[("what", value)]).expect("one short pair")
+    })
 }
 
-fn attempt<T>(visited: &Visited<T>) -> Option<Attempt> {
-    let received = visited.received?;
-    Some(Attempt { node: visited.node, received, handed: visited.handed, served: visited.served })
+fn to_attempt<T>(result: &CallResult<T>) -> Option<NodeAttempt> {
+    let received = result.received?;
+    Some(NodeAttempt { node: result.node, received, responded: result.responded, served: result.served })
 }
 
 /// The outcome and revision of a call that reads or changes a key's metadata.
-fn told(visited: Visited<Changed>) -> (Seen, u64) {
-    match visited.answer {
-        Some(Ok((key, revision))) => (Seen::Key(Box::new(key)), revision),
-        Some(Err(why)) => (refused(&why), 0),
-        None if visited.received.is_none() => (Seen::NotDone, 0),
-        None => (Seen::Unknown, 0),
+fn to_outcome(result: CallResult<KeyResponse>) -> (ClientOutcome, u64) {
+    match result.answer {
+        Some(Ok((key, revision))) => (ClientOutcome::Key(Box::new(key)), revision),
+        Some(Err(error)) => (classify_error(&error), 0),
+        None if result.received.is_none() => (ClientOutcome::NotDone, 0),
+        None => (ClientOutcome::Unknown, 0),
     }
 }
 
 /// Classifies an error by what it tells the client about the operation.
-fn refused(why: &Error) -> Seen {
-    match why {
-        Error::InvalidRequest(InvalidRequest::Disabled) => Seen::Disabled,
-        Error::InvalidRequest(InvalidRequest::NotFound) => Seen::NotFound,
-        Error::InvalidRequest(InvalidRequest::AlreadyExists) => Seen::Exists,
-        Error::Denied => Seen::Denied,
+fn classify_error(error: &Error) -> ClientOutcome {
+    match error {
+        Error::InvalidRequest(InvalidRequest::Disabled) => ClientOutcome::Disabled,
+        Error::InvalidRequest(InvalidRequest::NotFound) => ClientOutcome::NotFound,
+        Error::InvalidRequest(InvalidRequest::AlreadyExists) => ClientOutcome::Exists,
+        Error::Denied => ClientOutcome::Denied,
         // The service guarantees that these had no effect.
         Error::Unavailable(
             UnavailableReason::Sealed | UnavailableReason::NoQuorum | UnavailableReason::NotInitialized,
-        ) => Seen::NotDone,
-        Error::InvalidRequest(_) | Error::Unauthenticated(_) => Seen::NotDone,
-        Error::Unavailable(_) | Error::Internal(_) => Seen::Unknown,
+        ) => ClientOutcome::NotDone,
+        Error::InvalidRequest(_) | Error::Unauthenticated(_) => ClientOutcome::NotDone,
+        Error::Unavailable(_) | Error::Internal(_) => ClientOutcome::Unknown,
     }
 }
 
 /// Repeatedly revokes the rights of a random client, and restores them.
-pub async fn change_rights(scene: Arc<Scene>) {
-    let dice = scene.dice("rights");
-    while !scene.is_over() {
-        tokio::time::sleep(Duration::from_millis(dice.roll(10_000..60_000))).await;
-        let client = dice.roll(0..scene.clients.len() as u64);
-        set_rights(&scene, client, false, &dice).await;
-        tokio::time::sleep(Duration::from_millis(dice.roll(500..15_000))).await;
-        while !set_rights(&scene, client, true, &dice).await {
+pub async fn run_revocation_workload(sim: Arc<Simulation>) {
+    let prng = sim.prng("rights");
+    while !sim.is_load_over() {
+        tokio::time::sleep(Duration::from_millis(prng.in_range(10_000..60_000))).await;
+        let client = prng.in_range(0..sim.clients.len() as u64);
+        set_rights(&sim, client, false, &prng).await;
+        tokio::time::sleep(Duration::from_millis(prng.in_range(500..15_000))).await;
+        while !set_rights(&sim, client, true, &prng).await {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
 }
 
 /// Makes one attempt to grant or revoke a client's rights. Returns true if it was acknowledged.
-async fn set_rights(scene: &Arc<Scene>, client: u64, granted: bool, dice: &Dice) -> bool {
-    let began = scene.trace.moment();
-    let who = scene.clients[client as usize].identity.clone();
+async fn set_rights(sim: &Arc<Simulation>, client: u64, granted: bool, prng: &Prng) -> bool {
+    let invoked = sim.trace.timestamp();
+    let identity = sim.clients[client as usize].identity.clone();
     let operation = if granted { Operation::SetRole } else { Operation::DeleteRole };
-    let patience = Duration::from_secs(90);
-    let errand = Errand { cluster: &scene.cluster, guest: &scene.root, operation, patience, dice };
-    let node = *dice.pick(&scene.cluster.all()).expect("a cluster has nodes");
-    let visited = errand.run(node, move |life, ctx| {
+    let timeout = Duration::from_secs(90);
+    let call = ApiCall { cluster: &sim.cluster, principal: &sim.root, operation, timeout, prng };
+    let node = *prng.pick(&sim.cluster.node_ids()).expect("a cluster has nodes");
+    let result = call.run(node, move |process, ctx| {
         Box::pin(async move {
-            let service = life.node.service();
+            let service = process.node.service();
             if !granted {
-                let req = DeleteRoleRequest { identity: who, expected: None, request: None };
-                return service.delete_role(ctx, req).await;
+                let request = DeleteRoleRequest { identity, expected: None, idempotency_key: None };
+                return service.delete_role(ctx, request).await;
             }
-            let grant = KeyGrant { tenant: "acme".parse()?, key: None, uses: UseSet::ciphers(true, true) };
-            let role = Role { identity: who, kinds: RoleSet::of(&[RoleKind::KeyUser]), grants: vec![grant] };
+            let grant = KeyGrant { tenant: "acme".parse()?, key: None, uses: UseSet::from_encrypt_decrypt(true, true) };
+            let role = CallerRoles { identity, kinds: RoleSet::from_kinds(&[RoleKind::KeyUser]), grants: vec![grant] };
             service
-                .set_role(ctx, SetRoleRequest { role, expected: None, request: None })
+                .set_role(ctx, SetRoleRequest { role, expected: None, idempotency_key: None })
                 .await
                 .map(|(_, version)| version)
         })
     });
-    let visited = visited.await;
-    let sure = matches!(
-        visited.answer,
-        Some(Err(Error::Unavailable(UnavailableReason::Sealed | UnavailableReason::NoQuorum)))
-    ) || visited.received.is_none();
-    let done = matches!(visited.answer, Some(Ok(_)));
-    if !sure {
-        let left = scene.trace.moment();
-        let ended = done.then_some(left);
-        scene
-            .trace
-            .tell(100 + client, &format!("set rights to granted={granted}: {}", if done { "done" } else { "unknown" }));
-        for key in scene.keys_of(client) {
-            scene.changed_rights(RightsChange { client, key, granted, began, ended, left });
+    let result = result.await;
+    let had_no_effect =
+        matches!(result.answer, Some(Err(Error::Unavailable(UnavailableReason::Sealed | UnavailableReason::NoQuorum))))
+            || result.received.is_none();
+    let done = matches!(result.answer, Some(Ok(_)));
+    if !had_no_effect {
+        let stopped_waiting = sim.trace.timestamp();
+        let completed = done.then_some(stopped_waiting);
+        sim.trace.log_event(
+            100 + client,
+            &format!("set rights to granted={granted}: {}", if done { "done" } else { "unknown" }),
+        );
+        for key in sim.client_keys(client) {
+            sim.record_rights_change(RightsChange {
+                client,
+                key,
+                granted,
+                began: invoked,
+                ended: completed,
+                left: stopped_waiting,
+            });
         }
     }
     done

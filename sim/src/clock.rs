@@ -9,30 +9,30 @@ use std::time::Duration;
 /// A node's clock. It drifts at the rate of the node's runtime context.
 pub struct SkewedClock {
     /// The wall-clock time at `start`, in Unix milliseconds. It can be negative after a backward jump.
-    calendar_ms: Mutex<i64>,
+    wall_at_start_ms: Mutex<i64>,
     start: runtime::Instant,
 }
 
 impl SkewedClock {
     /// A clock that reads `now`. Call this inside the node's runtime context.
     pub fn new(now: UnixMs) -> Self {
-        SkewedClock { calendar_ms: Mutex::new(0_i64.saturating_add_unsigned(now.0)), start: runtime::now() }
+        SkewedClock { wall_at_start_ms: Mutex::new(0_i64.saturating_add_unsigned(now.0)), start: runtime::now() }
     }
 
     /// Moves the wall clock forward or back. Readings stop at 1970, but the offset is kept in full.
     pub fn jump_ms(&self, ms: i64) {
-        let mut calendar = self.calendar_ms.lock();
-        *calendar = calendar.saturating_add(ms);
+        let mut wall_ms = self.wall_at_start_ms.lock();
+        *wall_ms = wall_ms.saturating_add(ms);
     }
 }
 
 impl Clock for SkewedClock {
     fn now(&self) -> UnixMs {
-        let passed = self.awake_and_asleep().as_millis() as u64;
-        UnixMs(self.calendar_ms.lock().saturating_add_unsigned(passed).max(0) as u64)
+        let passed = self.boottime().as_millis() as u64;
+        UnixMs(self.wall_at_start_ms.lock().saturating_add_unsigned(passed).max(0) as u64)
     }
 
-    fn awake_and_asleep(&self) -> Duration {
+    fn boottime(&self) -> Duration {
         runtime::now() - self.start
     }
 }

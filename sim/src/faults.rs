@@ -2,15 +2,15 @@
 
 mod snapshots;
 
-use crate::api::Errand;
-use crate::dice::Dice;
-use crate::disk::{Damage, DiskWeather, Extent};
+use crate::api::ApiCall;
+use crate::ceremonies::seal_region;
+use crate::cluster::SimProcess;
+use crate::disk::{DiskCorruption, DiskFaultOptions, RollbackScope};
 use crate::invariants::Invariant;
-use crate::network::Weather;
-use crate::people::seal_region;
-use crate::plan::{Fault, Kind};
-use crate::scene::Scene;
-use crate::test_cluster::Life;
+use crate::network::NetworkFaultOptions;
+use crate::plan::{FaultKind, ScheduledFault};
+use crate::prng::Prng;
+use crate::simulation::Simulation;
 use claviger_core::name::NodeId;
 use claviger_core::policy::Operation;
 use std::collections::BTreeSet;
@@ -20,469 +20,484 @@ use tokio::task::JoinSet;
 
 /// How long a slow disk or a starved process can still have effects after the fault ends, while work in flight
 /// completes.
-pub const FELT_MAX: Duration = Duration::from_secs(15);
+pub const AFTEREFFECT_MAX: Duration = Duration::from_secs(15);
 /// How long a node may take to persist what it has learned about another node.
-const STORED_WAIT: Duration = Duration::from_secs(10);
+const PERSIST_WAIT: Duration = Duration::from_secs(10);
 /// The timeout of an operator's call during a fault.
-const SEAL_WAIT: Duration = Duration::from_secs(90);
+const OPERATOR_CALL_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Injects each planned fault at its time, except those numbered in `skipped_faults`.
-pub async fn strike(scene: Arc<Scene>, without: BTreeSet<usize>) {
+pub async fn inject_faults(sim: Arc<Simulation>, skipped_faults: BTreeSet<usize>) {
     let start = tokio::time::Instant::now();
     // Aborting this task drops the set, which aborts all active faults.
-    let mut blows = JoinSet::new();
-    for fault in scene.plan.faults.clone().into_iter().filter(|fault| !without.contains(&fault.number)) {
+    let mut tasks = JoinSet::new();
+    for fault in sim.plan.faults.clone().into_iter().filter(|fault| !skipped_faults.contains(&fault.number)) {
         tokio::time::sleep_until(start + fault.at).await;
-        if scene.is_over() {
+        if sim.is_load_over() {
             return;
         }
-        let blow =
-            Blow { scene: scene.clone(), fault, dice: Dice::of(scene.plan.seed, &format!("fault {}", fault.number)) };
-        blows.spawn(async move { blow.fall().await });
+        let active =
+            ActiveFault { sim: sim.clone(), fault, prng: Prng::new(sim.plan.seed, &format!("fault {}", fault.number)) };
+        tasks.spawn(async move { active.inject().await });
     }
-    while blows.join_next().await.is_some() {}
+    while tasks.join_next().await.is_some() {}
 }
 
 /// The network's behaviour in this run while no fault is active.
-pub fn usual_weather(scene: &Scene) -> Weather {
-    let (plan, rare) = (&scene.plan, scene.plan.weather_once_in);
-    Weather {
+pub fn baseline_network_options(sim: &Simulation) -> NetworkFaultOptions {
+    let (plan, rare) = (&sim.plan, sim.plan.network_fault_once_in);
+    NetworkFaultOptions {
         lost_once_in: rare,
         late_once_in: rare / 2,
         late_us_max: 80_000,
-        hop_us: 100..plan.hop_us_max.max(200),
+        latency_us: 100..plan.network_latency_us_max.max(200),
         duplicated_once_in: rare,
     }
 }
 
 /// The disks' latency in this run while no fault is active.
-pub fn usual_disk(scene: &Scene) -> DiskWeather {
-    DiskWeather { latency_us: 30..scene.plan.disk_us_max.max(100), stall_once_in: 100, stall_us_max: 60_000 }
+pub fn baseline_disk_options(sim: &Simulation) -> DiskFaultOptions {
+    DiskFaultOptions { latency_us: 30..sim.plan.disk_latency_us_max.max(100), stall_once_in: 100, stall_us_max: 60_000 }
 }
 
 /// A fault that is being injected.
-struct Blow {
-    scene: Arc<Scene>,
-    fault: Fault,
-    dice: Dice,
+struct ActiveFault {
+    sim: Arc<Simulation>,
+    fault: ScheduledFault,
+    prng: Prng,
 }
 
-impl Blow {
-    async fn fall(self) {
-        self.scene
+impl ActiveFault {
+    async fn inject(self) {
+        self.sim
             .trace
-            .tell(0, &format!("fault {}: {} for {:?}", self.fault.number, self.fault.kind, self.fault.lasts));
+            .log_event(0, &format!("fault {}: {} for {:?}", self.fault.number, self.fault.kind, self.fault.duration));
         match self.fault.kind {
-            Kind::IsolateLeader => self.isolate(vec![self.leader()]).await,
-            Kind::Partition => self.isolate(self.minority()).await,
-            Kind::OneWay => self.one_way().await,
-            Kind::ConfigChain => self.chain().await,
-            Kind::SlowLink => self.slow_link().await,
-            Kind::Storm => self.storm().await,
-            Kind::FarCut => self.isolate(self.scene.cluster.far()).await,
-            Kind::SnapshotCuts => self.cut_snapshots().await,
-            Kind::SnapshotBlows => self.blow_at_snapshots().await,
-            Kind::CrashOne => self.outage(vec![self.someone()]).await,
-            Kind::CrashMajority => self.outage(self.majority()).await,
-            Kind::CrashAll => self.outage(self.scene.cluster.all()).await,
-            Kind::Stop => self.stop().await,
-            Kind::Starve => self.starve().await,
-            Kind::RaftMuted => self.mute_raft().await,
-            Kind::ClockJump => self.jump(),
-            Kind::BadTimeSource => self.leap_and_return().await,
-            Kind::SlowDisk => self.slow_disk().await,
-            Kind::WriteFails => self.fail_write(),
-            Kind::DiskFull => self.fill_disk().await,
-            Kind::Damage => self.damage().await,
-            Kind::Wipe => self.wipe().await,
-            Kind::OldDisk => self.old_disk().await,
-            Kind::Stray => self.stray(),
-            Kind::SealOne => self.seal_one().await,
-            Kind::SealAll => self.seal_all().await,
-            Kind::Transfer => self.transfer().await,
+            FaultKind::IsolateLeader => self.isolate(vec![self.leader_or_random_voter()]).await,
+            FaultKind::IsolateMinority => self.isolate(self.random_minority()).await,
+            FaultKind::OneWayPartition => self.partition_one_way().await,
+            FaultKind::ChainPartition => self.partition_into_chain().await,
+            FaultKind::SlowLink => self.slow_link().await,
+            FaultKind::LossyNetwork => self.degrade_network().await,
+            FaultKind::IsolateRegion => self.isolate(self.sim.cluster.remote_nodes()).await,
+            FaultKind::SnapshotCuts => self.cut_snapshot_transfers().await,
+            FaultKind::SnapshotCrashes => self.crash_during_snapshot().await,
+            FaultKind::CrashOne => self.crash_for_duration(vec![self.random_healthy_voter()]).await,
+            FaultKind::CrashMajority => self.crash_for_duration(self.random_majority()).await,
+            FaultKind::CrashAll => self.crash_for_duration(self.sim.cluster.node_ids()).await,
+            FaultKind::PauseProcess => self.pause_process().await,
+            FaultKind::StarveProcess => self.starve_process().await,
+            FaultKind::RaftBlocked => self.drop_raft_frames().await,
+            FaultKind::ClockJump => self.jump_one_clock(),
+            FaultKind::BadTimeSource => self.jump_all_clocks_and_back().await,
+            FaultKind::SlowDisk => self.slow_disk().await,
+            FaultKind::WriteFails => self.fail_write(),
+            FaultKind::DiskFull => self.fill_disk().await,
+            FaultKind::CorruptDisk => self.corrupt_disk().await,
+            FaultKind::WipeDisk => self.wipe_disk().await,
+            FaultKind::RollBackDisk => self.roll_back_disk().await,
+            FaultKind::CorruptMemory => self.corrupt_memory(),
+            FaultKind::SealOne => self.seal_one_node().await,
+            FaultKind::SealAll => self.seal_all_nodes().await,
+            FaultKind::TransferLeader => self.inject_leader_transfer().await,
         }
     }
 
     /// Counts the fault as injected.
-    fn acts(&self) {
-        self.scene.count(|tally| *tally.faults.entry(self.fault.kind).or_default() += 1);
+    fn count_injected(&self) {
+        self.sim.update_stats(|stats| *stats.faults.entry(self.fault.kind).or_default() += 1);
     }
 
-    fn someone(&self) -> NodeId {
-        let sound = self.scene.cluster.sound();
-        *self.dice.pick(&sound).expect("a majority is never lost")
+    fn random_healthy_voter(&self) -> NodeId {
+        let healthy = self.sim.cluster.healthy_voters();
+        *self.prng.pick(&healthy).expect("a majority is never lost")
     }
 
-    fn leader(&self) -> NodeId {
-        self.scene.cluster.leader().unwrap_or_else(|| self.someone())
+    fn leader_or_random_voter(&self) -> NodeId {
+        self.sim.cluster.leader().unwrap_or_else(|| self.random_healthy_voter())
     }
 
     /// Up to `count` distinct nodes, in random order.
-    fn some(&self, count: usize) -> Vec<NodeId> {
-        let mut all = self.scene.cluster.all();
-        self.dice.shuffle(&mut all);
+    fn random_nodes(&self, count: usize) -> Vec<NodeId> {
+        let mut all = self.sim.cluster.node_ids();
+        self.prng.shuffle(&mut all);
         all.truncate(count);
         all
     }
 
-    fn minority(&self) -> Vec<NodeId> {
-        self.some(self.dice.roll(1..self.scene.plan.may_lose() + 1) as usize)
+    fn random_minority(&self) -> Vec<NodeId> {
+        self.random_nodes(self.prng.in_range(1..self.sim.plan.lost_voters_max() + 1) as usize)
     }
 
-    fn majority(&self) -> Vec<NodeId> {
-        let mut most = self.some(self.scene.cluster.counted().len() / 2 + 1);
+    fn random_majority(&self) -> Vec<NodeId> {
+        let mut majority = self.random_nodes(self.sim.cluster.voters().len() / 2 + 1);
         // In half of all cases, make sure that the leader is included.
-        if self.dice.once_in(2) && !most.contains(&self.leader()) {
-            most[0] = self.leader();
+        if self.prng.once_in(2) && !majority.contains(&self.leader_or_random_voter()) {
+            majority[0] = self.leader_or_random_voter();
         }
-        most
+        majority
     }
 
-    async fn lasts(&self) {
-        tokio::time::sleep(self.fault.lasts).await;
+    async fn sleep_for_duration(&self) {
+        tokio::time::sleep(self.fault.duration).await;
     }
 
     /// Partitions `isolated` from all other nodes, in both directions.
-    async fn isolate(&self, few: Vec<NodeId>) {
-        let all = self.scene.cluster.all();
-        let pairs: Vec<_> = few
+    async fn isolate(&self, isolated: Vec<NodeId>) {
+        let all = self.sim.cluster.node_ids();
+        let pairs: Vec<_> = isolated
             .iter()
-            .flat_map(|a| all.iter().filter(|b| !few.contains(b)).flat_map(|b| [(*a, *b), (*b, *a)]))
+            .flat_map(|a| all.iter().filter(|b| !isolated.contains(b)).flat_map(|b| [(*a, *b), (*b, *a)]))
             .collect();
-        self.cut(pairs).await;
+        self.cut_links(pairs).await;
     }
 
-    async fn one_way(&self) {
-        let (one, deaf) = (self.someone(), self.dice.once_in(2));
-        let others = self.scene.cluster.all().into_iter().filter(|n| *n != one);
-        self.cut(others.map(|other| if deaf { (other, one) } else { (one, other) }).collect()).await;
+    async fn partition_one_way(&self) {
+        let (one, deaf) = (self.random_healthy_voter(), self.prng.once_in(2));
+        let others = self.sim.cluster.node_ids().into_iter().filter(|n| *n != one);
+        self.cut_links(others.map(|other| if deaf { (other, one) } else { (one, other) }).collect()).await;
     }
 
-    async fn chain(&self) {
-        let order = self.some(self.scene.cluster.counted().len());
+    async fn partition_into_chain(&self) {
+        let order = self.random_nodes(self.sim.cluster.voters().len());
         let apart = |a: usize, b: usize| a.abs_diff(b) > 1;
         let mut pairs = Vec::new();
         for a in 0..order.len() {
             pairs.extend((0..order.len()).filter(|b| apart(a, *b)).map(|b| (order[a], order[b])));
         }
-        self.cut(pairs).await;
+        self.cut_links(pairs).await;
     }
 
     /// Cuts these directed links for the fault's duration. If two partitions overlap, the first to end heals both.
-    async fn cut(&self, pairs: Vec<(NodeId, NodeId)>) {
-        self.acts();
-        pairs.iter().for_each(|(a, b)| self.scene.cluster.hub.cut(*a, *b));
-        self.scene.trace.tell(0, &format!("links cut: {pairs:?}"));
-        self.lasts().await;
-        self.scene.cluster.hub.mend();
-        self.scene.trace.tell(0, "partitions healed");
+    async fn cut_links(&self, pairs: Vec<(NodeId, NodeId)>) {
+        self.count_injected();
+        pairs.iter().for_each(|(a, b)| self.sim.cluster.network.cut_link(*a, *b));
+        self.sim.trace.log_event(0, &format!("links cut: {pairs:?}"));
+        self.sleep_for_duration().await;
+        self.sim.cluster.network.heal_partitions();
+        self.sim.trace.log_event(0, "partitions healed");
     }
 
     async fn slow_link(&self) {
-        self.acts();
-        let pair = self.some(2);
-        self.scene.cluster.hub.slow(pair[0], pair[1], self.dice.spread(5_000, 2_000_000));
-        self.lasts().await;
-        self.scene.cluster.hub.mend_slow();
+        self.count_injected();
+        let pair = self.random_nodes(2);
+        self.sim.cluster.network.slow_link(pair[0], pair[1], self.prng.log_uniform(5_000, 2_000_000));
+        self.sleep_for_duration().await;
+        self.sim.cluster.network.heal_slow_links();
     }
 
     /// Drops all Raft frames of one node, usually the leader. A new leader is then elected, and Raft does not tell the
     /// old one.
-    async fn mute_raft(&self) {
-        self.acts();
-        let node = if self.dice.once_in(4) { self.someone() } else { self.leader() };
-        self.scene.trace.tell(node.0, "its Raft frames are dropped");
-        self.scene.cluster.hub.mute(node);
-        self.lasts().await;
-        self.scene.cluster.hub.unmute(&[node]);
-        self.scene.trace.tell(node.0, "its Raft frames are delivered again");
+    async fn drop_raft_frames(&self) {
+        self.count_injected();
+        let node = if self.prng.once_in(4) { self.random_healthy_voter() } else { self.leader_or_random_voter() };
+        self.sim.trace.log_event(node.0, "its Raft frames are dropped");
+        self.sim.cluster.network.block_raft(node);
+        self.sleep_for_duration().await;
+        self.sim.cluster.network.unblock_raft(&[node]);
+        self.sim.trace.log_event(node.0, "its Raft frames are delivered again");
     }
 
-    async fn storm(&self) {
-        self.acts();
-        let once_in = self.dice.roll(4..20);
-        let storm = Weather {
+    async fn degrade_network(&self) {
+        self.count_injected();
+        let once_in = self.prng.in_range(4..20);
+        let degraded = NetworkFaultOptions {
             lost_once_in: once_in,
             late_once_in: once_in,
-            late_us_max: self.dice.spread(10_000, 3_000_000),
+            late_us_max: self.prng.log_uniform(10_000, 3_000_000),
             duplicated_once_in: once_in,
-            ..usual_weather(&self.scene)
+            ..baseline_network_options(&self.sim)
         };
-        self.scene.cluster.hub.weather(storm);
-        self.lasts().await;
-        self.scene.cluster.hub.weather(usual_weather(&self.scene));
+        self.sim.cluster.network.set_fault_options(degraded);
+        self.sleep_for_duration().await;
+        self.sim.cluster.network.set_fault_options(baseline_network_options(&self.sim));
     }
 
-    async fn outage(&self, nodes: Vec<NodeId>) {
-        self.acts();
+    async fn crash_for_duration(&self, nodes: Vec<NodeId>) {
+        self.count_injected();
         for node in &nodes {
-            self.scene.cluster.keep_off(*node, true);
-            self.scene.cluster.crash(*node).await;
+            self.sim.cluster.set_kept_down(*node, true);
+            self.sim.cluster.crash(*node).await;
         }
-        self.lasts().await;
+        self.sleep_for_duration().await;
         // A leader keeps the entries that a follower lacks. A new leader has purged them, and must send a snapshot.
-        if nodes.len() == 1 && self.dice.once_in(2) {
-            self.hands_over().await;
+        if nodes.len() == 1 && self.prng.once_in(2) {
+            self.try_transfer_leader().await;
         }
-        nodes.iter().for_each(|node| self.scene.cluster.keep_off(*node, false));
+        nodes.iter().for_each(|node| self.sim.cluster.set_kept_down(*node, false));
     }
 
-    async fn stop(&self) {
-        let Some(life) = self.scene.cluster.life(if self.dice.once_in(2) { self.leader() } else { self.someone() })
-        else {
+    async fn pause_process(&self) {
+        let Some(process) = self.sim.cluster.process(if self.prng.once_in(2) {
+            self.leader_or_random_voter()
+        } else {
+            self.random_healthy_voter()
+        }) else {
             return;
         };
-        self.acts();
-        self.scene.trace.tell(life.id.0, "paused");
-        self.scene.invariants.audit.hinder(life.id);
-        life.context.stop();
-        self.lasts().await;
-        life.context.go_on();
-        self.relieve(life.id);
-        self.scene.trace.tell(life.id.0, "resumed");
+        self.count_injected();
+        self.sim.trace.log_event(process.id.0, "paused");
+        self.sim.invariants.audit.begin_slowdown(process.id);
+        process.context.stop();
+        self.sleep_for_duration().await;
+        process.context.resume();
+        self.end_slowdown(process.id);
+        self.sim.trace.log_event(process.id.0, "resumed");
     }
 
-    async fn starve(&self) {
-        let Some(life) = self.scene.cluster.life(self.someone()) else { return };
-        self.acts();
-        self.scene.invariants.audit.hinder(life.id);
-        life.context.starve(self.dice.spread(20, 2_000), self.dice.spread(2_000, 6_000_000));
-        self.lasts().await;
-        life.context.starve(0, 0);
-        self.relieve(life.id);
+    async fn starve_process(&self) {
+        let Some(process) = self.sim.cluster.process(self.random_healthy_voter()) else { return };
+        self.count_injected();
+        self.sim.invariants.audit.begin_slowdown(process.id);
+        process.context.starve(self.prng.log_uniform(20, 2_000), self.prng.log_uniform(2_000, 6_000_000));
+        self.sleep_for_duration().await;
+        process.context.starve(0, 0);
+        self.end_slowdown(process.id);
     }
 
-    fn jump(&self) {
-        let Some(life) = self.scene.cluster.life(self.someone()) else { return };
-        self.acts();
-        let ms = self.dice.spread(1_000, 900_000) as i64;
-        let ms = if self.dice.once_in(2) { -ms } else { ms };
-        self.scene.trace.tell(life.id.0, &format!("its wall clock jumps by {ms} ms"));
-        self.scene.invariants.lifecycle.clock_is_wrong(life.id);
-        life.clock.jump_ms(ms);
+    fn jump_one_clock(&self) {
+        let Some(process) = self.sim.cluster.process(self.random_healthy_voter()) else { return };
+        self.count_injected();
+        let ms = self.prng.log_uniform(1_000, 900_000) as i64;
+        let ms = if self.prng.once_in(2) { -ms } else { ms };
+        self.sim.trace.log_event(process.id.0, &format!("its wall clock jumps by {ms} ms"));
+        self.sim.invariants.lifecycle.mark_clock_wrong(process.id);
+        process.clock.jump_ms(ms);
     }
 
-    async fn leap_and_return(&self) {
-        self.acts();
-        let clocks: Vec<_> = self.scene.cluster.lives().into_iter().map(|life| life.clock).collect();
-        let ms = self.dice.roll(200_000..900_000) as i64;
-        self.scene.trace.tell(0, &format!("all wall clocks jump by {ms} ms"));
+    async fn jump_all_clocks_and_back(&self) {
+        self.count_injected();
+        let clocks: Vec<_> = self.sim.cluster.processes().into_iter().map(|process| process.clock).collect();
+        let ms = self.prng.in_range(200_000..900_000) as i64;
+        self.sim.trace.log_event(0, &format!("all wall clocks jump by {ms} ms"));
         // This counts as one wrong clock, because nodes that see the jump must still keep the invariants about real
         // time.
-        self.scene.invariants.lifecycle.clock_is_wrong(NodeId(0));
+        self.sim.invariants.lifecycle.mark_clock_wrong(NodeId(0));
         clocks.iter().for_each(|clock| clock.jump_ms(ms));
-        self.lasts().await;
+        self.sleep_for_duration().await;
         clocks.iter().for_each(|clock| clock.jump_ms(-ms));
     }
 
     async fn slow_disk(&self) {
-        self.acts();
-        let node = self.someone();
-        let (disk, most) = (self.scene.cluster.disk(node), self.dice.spread(20_000, 6_000_000));
-        self.scene.invariants.audit.hinder(node);
-        disk.weather(DiskWeather { latency_us: most / 4..most, stall_once_in: 10, stall_us_max: most });
-        self.lasts().await;
-        disk.weather(usual_disk(&self.scene));
-        self.relieve(node);
+        self.count_injected();
+        let node = self.random_healthy_voter();
+        let (disk, latency_us_max) = (self.sim.cluster.disk(node), self.prng.log_uniform(20_000, 6_000_000));
+        self.sim.invariants.audit.begin_slowdown(node);
+        disk.set_fault_options(DiskFaultOptions {
+            latency_us: latency_us_max / 4..latency_us_max,
+            stall_once_in: 10,
+            stall_us_max: latency_us_max,
+        });
+        self.sleep_for_duration().await;
+        disk.set_fault_options(baseline_disk_options(&self.sim));
+        self.end_slowdown(node);
     }
 
     /// Tells the audit checker when the slowdown of a node stops having effects.
-    fn relieve(&self, node: NodeId) {
-        self.scene.invariants.audit.relieve(node, self.scene.trace.elapsed() + FELT_MAX);
+    fn end_slowdown(&self, node: NodeId) {
+        self.sim.invariants.audit.end_slowdown(node, self.sim.trace.elapsed() + AFTEREFFECT_MAX);
     }
 
     fn fail_write(&self) {
-        let node = self.someone();
-        if self.scene.cluster.life(node).is_none() {
+        let node = self.random_healthy_voter();
+        if self.sim.cluster.process(node).is_none() {
             return;
         }
-        self.acts();
-        self.scene.cluster.excuse(node);
-        self.scene.cluster.disk(node).fail_next_write();
+        self.count_injected();
+        self.sim.cluster.expect_disk_failure(node);
+        self.sim.cluster.disk(node).fail_next_write();
     }
 
     async fn fill_disk(&self) {
-        let node = self.someone();
-        if self.scene.cluster.life(node).is_none() {
+        let node = self.random_healthy_voter();
+        if self.sim.cluster.process(node).is_none() {
             return;
         }
-        self.acts();
-        self.scene.cluster.excuse(node);
-        self.scene.cluster.disk(node).fill();
-        self.lasts().await;
-        self.scene.cluster.disk(node).free();
+        self.count_injected();
+        self.sim.cluster.expect_disk_failure(node);
+        self.sim.cluster.disk(node).fill();
+        self.sleep_for_duration().await;
+        self.sim.cluster.disk(node).free_space();
     }
 
     /// True if one more voter may be lost permanently.
-    fn may_lose(&self) -> bool {
-        self.scene.cluster.lost_voters() < self.scene.plan.may_lose()
+    fn can_lose_voter(&self) -> bool {
+        self.sim.cluster.lost_voter_count() < self.sim.plan.lost_voters_max()
     }
 
     /// Corrupts the disk of a node that is down. The node must refuse to start, unless the corruption is in an audit
     /// file that it does not read at startup.
-    async fn damage(&self) {
-        if !self.may_lose() {
+    async fn corrupt_disk(&self) {
+        if !self.can_lose_voter() {
             return;
         }
-        let node = self.someone();
-        self.scene.cluster.keep_off(node, true);
-        self.scene.cluster.crash(node).await;
+        let node = self.random_healthy_voter();
+        self.sim.cluster.set_kept_down(node, true);
+        self.sim.cluster.crash(node).await;
         let kinds = [
-            Damage::BitFlip,
-            Damage::LostWrite,
-            Damage::MisdirectedWrite,
-            Damage::MarkFlip,
-            Damage::MarkLost,
-            Damage::AuditFlip,
+            DiskCorruption::BitFlip,
+            DiskCorruption::LostWrite,
+            DiskCorruption::MisdirectedWrite,
+            DiskCorruption::WatermarkFlip,
+            DiskCorruption::WatermarkLost,
+            DiskCorruption::AuditFlip,
         ];
-        let kind = *self.dice.pick(&kinds).expect("six kinds");
-        let what = self.scene.cluster.disk(node).damage(kind);
-        self.scene.invariants.raft.forget(node);
-        self.scene.cluster.keep_off(node, false);
-        let Some(what) = what else { return };
-        self.scene.invariants.audit.excuse(node);
-        self.acts();
-        self.scene.trace.tell(node.0, &format!("disk corrupted: {what}"));
-        let starts = self.scene.cluster.starts_hurt(node, &what).await;
-        if starts && kind == Damage::AuditFlip {
+        let kind = *self.prng.pick(&kinds).expect("six kinds");
+        let description = self.sim.cluster.disk(node).corrupt(kind);
+        self.sim.invariants.raft.forget_node(node);
+        self.sim.cluster.set_kept_down(node, false);
+        let Some(description) = description else { return };
+        self.sim.invariants.audit.exempt_node(node);
+        self.count_injected();
+        self.sim.trace.log_event(node.0, &format!("disk corrupted: {description}"));
+        let starts = self.sim.cluster.try_start_on_corrupt_disk(node, &description).await;
+        if starts && kind == DiskCorruption::AuditFlip {
             // A node does not read older audit files at startup. Verifying the audit log must find the corruption.
-            let (files, key) = (self.scene.cluster.disk(node).file_bytes(), self.scene.cluster.public(node));
-            self.scene.invariants.audit.changed_book(node, &files, &key);
+            let (files, key) = (self.sim.cluster.disk(node).file_contents(), self.sim.cluster.public_key(node));
+            self.sim.invariants.audit.check_tampering_detected(node, &files, &key);
         } else {
-            self.scene
-                .board
-                .expect(Invariant::Sound, !starts, || format!("node {node} starts on a corrupted disk: {what}"));
+            self.sim.violations.check(Invariant::NoNodeFailure, !starts, || {
+                format!("node {node} starts on a corrupted disk: {description}")
+            });
         }
     }
 
     /// Wipes a disk. It then counts as a different disk: the others must ignore the node, and it must never be
     /// unsealed.
-    async fn wipe(&self) {
-        if !self.may_lose() {
+    async fn wipe_disk(&self) {
+        if !self.can_lose_voter() {
             return;
         }
-        let node = self.someone();
-        self.scene.cluster.keep_off(node, true);
-        self.scene.cluster.crash(node).await;
-        self.acts();
-        self.scene.cluster.disk(node).wipe();
-        self.scene.cluster.wiped(node);
-        self.scene.invariants.raft.forget(node);
-        self.scene.invariants.audit.excuse(node);
-        self.scene.cluster.keep_off(node, false);
+        let node = self.random_healthy_voter();
+        self.sim.cluster.set_kept_down(node, true);
+        self.sim.cluster.crash(node).await;
+        self.count_injected();
+        self.sim.cluster.disk(node).wipe();
+        self.sim.cluster.mark_wiped(node);
+        self.sim.invariants.raft.forget_node(node);
+        self.sim.invariants.audit.exempt_node(node);
+        self.sim.cluster.set_kept_down(node, false);
     }
 
     /// Restores an old image of a node's disk after the node has made progress. If only the tables are restored, the
     /// watermark file reveals the rollback. If the whole disk is, the other nodes do. The node must never vote or
     /// acknowledge again.
-    async fn old_disk(&self) {
-        if !self.may_lose() {
+    async fn roll_back_disk(&self) {
+        if !self.can_lose_voter() {
             return;
         }
-        let (cluster, node) = (&self.scene.cluster, self.someone());
-        self.switch_off(node).await;
-        let copy = cluster.disk(node).copy();
-        cluster.keep_off(node, false);
-        self.lasts().await;
-        if !self.goes_on(node).await || !self.may_lose() || !cluster.sound().contains(&node) {
+        let (cluster, node) = (&self.sim.cluster, self.random_healthy_voter());
+        self.crash_and_keep_down(node).await;
+        let image = cluster.disk(node).capture_image();
+        cluster.set_kept_down(node, false);
+        self.sleep_for_duration().await;
+        if !self.wait_for_restart_known(node).await
+            || !self.can_lose_voter()
+            || !cluster.healthy_voters().contains(&node)
+        {
             return;
         }
-        self.acts();
-        self.switch_off(node).await;
-        let extent = if self.dice.once_in(2) { Extent::Tables } else { Extent::Whole };
-        cluster.disk(node).put_back(&copy, extent);
-        self.scene.invariants.audit.excuse(node);
-        self.scene.invariants.raft.rolled_back(node);
-        cluster.set_back(node);
-        let what = format!("disk rolled back: {extent:?}");
-        self.scene.trace.tell(node.0, &what);
-        if extent == Extent::Tables {
-            cluster.keep_off(node, false);
-            let starts = cluster.starts_hurt(node, &what).await;
-            let told = || format!("node {node} starts on tables that are older than its watermark");
-            self.scene.board.expect(Invariant::Sound, !starts, told);
+        self.count_injected();
+        self.crash_and_keep_down(node).await;
+        let scope = if self.prng.once_in(2) { RollbackScope::Tables } else { RollbackScope::Whole };
+        cluster.disk(node).restore_image(&image, scope);
+        self.sim.invariants.audit.exempt_node(node);
+        self.sim.invariants.raft.on_disk_rollback(node);
+        cluster.mark_rolled_back(node);
+        let description = format!("disk rolled back: {scope:?}");
+        self.sim.trace.log_event(node.0, &description);
+        if scope == RollbackScope::Tables {
+            cluster.set_kept_down(node, false);
+            let starts = cluster.try_start_on_corrupt_disk(node, &description).await;
+            let message = || format!("node {node} starts on tables that are older than its watermark");
+            self.sim.violations.check(Invariant::NoNodeFailure, !starts, message);
         } else {
-            cluster.keep_off(node, false);
+            cluster.set_kept_down(node, false);
         }
     }
 
     /// Returns true if the node runs and all others know of its latest start. Before that, it waits for them to persist
     /// it.
-    async fn goes_on(&self, node: NodeId) -> bool {
-        let Some(life) = self.scene.cluster.life(node) else { return false };
-        let starts = life.node.ledger().status().incarnation;
-        let knows = |other: &Life| other.id == node || other.node.ledger().known_starts(node) >= starts;
-        if !self.scene.cluster.sound().iter().all(|id| self.scene.cluster.life(*id).is_some_and(|other| knows(&other)))
+    async fn wait_for_restart_known(&self, node: NodeId) -> bool {
+        let Some(process) = self.sim.cluster.process(node) else { return false };
+        let starts = process.node.ledger().status().incarnation;
+        let knows = |other: &SimProcess| other.id == node || other.node.ledger().known_start_count(node) >= starts;
+        if !self
+            .sim
+            .cluster
+            .healthy_voters()
+            .iter()
+            .all(|id| self.sim.cluster.process(*id).is_some_and(|other| knows(&other)))
         {
             return false;
         }
-        tokio::time::sleep(STORED_WAIT).await;
+        tokio::time::sleep(PERSIST_WAIT).await;
         true
     }
 
-    async fn switch_off(&self, node: NodeId) {
-        self.scene.cluster.keep_off(node, true);
-        self.scene.cluster.crash(node).await;
+    async fn crash_and_keep_down(&self, node: NodeId) {
+        self.sim.cluster.set_kept_down(node, true);
+        self.sim.cluster.crash(node).await;
     }
 
     /// Flips a bit in a node's memory, so that its state diverges. A checkpoint must stop the node with that reason
     /// before anything else depends on the state, unless the node crashes before the flip reaches its disk.
-    fn stray(&self) {
-        if !self.may_lose() || !claviger_core::MUTANTS {
+    fn corrupt_memory(&self) {
+        if !self.can_lose_voter() || !claviger_core::MUTANTS {
             return;
         }
-        let Some(life) = self.scene.cluster.life(self.someone()) else { return };
-        let Some(state) = life.node.ledger().status().state else { return };
-        self.acts();
-        self.scene.cluster.astray(life.id, state.index);
+        let Some(process) = self.sim.cluster.process(self.random_healthy_voter()) else { return };
+        let Some(state) = process.node.ledger().status().state else { return };
+        self.count_injected();
+        self.sim.cluster.mark_diverged(process.id, state.index);
         #[cfg(feature = "mutants")]
-        life.node.ledger().stray();
+        process.node.ledger().corrupt_state_hashes();
     }
 
-    async fn seal_one(&self) {
-        let node = self.someone();
-        let (began, errand) = (self.scene.trace.moment(), self.errand(Operation::SealNode));
+    async fn seal_one_node(&self) {
+        let node = self.random_healthy_voter();
+        let (invoked, call) = (self.sim.trace.timestamp(), self.new_call(Operation::SealNode));
         let sealed =
-            errand.run(node, |life, ctx| Box::pin(async move { life.node.unsealer().seal_node(ctx, ()).await }));
+            call.run(node, |process, ctx| Box::pin(async move { process.node.unsealer().seal_node(ctx, ()).await }));
         if let Some(Ok(())) = sealed.await.answer {
-            self.acts();
-            self.scene.invariants.sealed.closed(&[node], began, self.scene.trace.moment());
-            self.scene.trace.tell(node.0, "sealed by an operator");
+            self.count_injected();
+            self.sim.invariants.sealed.on_sealed(&[node], invoked, self.sim.trace.timestamp());
+            self.sim.trace.log_event(node.0, "sealed by an operator");
             // Operators often also restart a node that they have sealed. It comes back before custodians unseal it.
-            if self.dice.once_in(2) {
-                self.scene.cluster.crash(node).await;
+            if self.prng.once_in(2) {
+                self.sim.cluster.crash(node).await;
             }
         }
     }
 
-    async fn seal_all(&self) {
-        if seal_region(&self.scene, self.someone(), &self.dice).await {
-            self.acts();
+    async fn seal_all_nodes(&self) {
+        if seal_region(&self.sim, self.random_healthy_voter(), &self.prng).await {
+            self.count_injected();
         }
     }
 
-    async fn transfer(&self) {
-        if self.hands_over().await {
-            self.acts();
+    async fn inject_leader_transfer(&self) {
+        if self.try_transfer_leader().await {
+            self.count_injected();
         }
     }
 
     /// Asks the leader to transfer its leadership. Returns true if that was acknowledged.
-    async fn hands_over(&self) -> bool {
-        let errand = self.errand(Operation::TransferLeader);
-        let done = errand.run(self.leader(), |life, ctx| {
-            Box::pin(async move { life.node.membership().transfer_leader(ctx, ()).await })
+    async fn try_transfer_leader(&self) -> bool {
+        let call = self.new_call(Operation::TransferLeader);
+        let done = call.run(self.leader_or_random_voter(), |process, ctx| {
+            Box::pin(async move { process.node.membership().transfer_leader(ctx, ()).await })
         });
         matches!(done.await.answer, Some(Ok(())))
     }
 
-    fn errand(&self, operation: Operation) -> Errand<'_> {
-        Errand {
-            cluster: &self.scene.cluster,
-            guest: &self.scene.root,
+    fn new_call(&self, operation: Operation) -> ApiCall<'_> {
+        ApiCall {
+            cluster: &self.sim.cluster,
+            principal: &self.sim.root,
             operation,
-            patience: SEAL_WAIT,
-            dice: &self.dice,
+            timeout: OPERATOR_CALL_TIMEOUT,
+            prng: &self.prng,
         }
     }
 }

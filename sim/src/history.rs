@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// A point in simulated time. `order` breaks ties, so no two timestamps are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment {
+pub struct Timestamp {
     /// Increases with every timestamp of the run.
     pub order: u64,
     /// The time since the start of the run.
@@ -16,7 +16,7 @@ pub struct Moment {
 /// A client's operation on a key. The `Debug` output of a change is hashed into its idempotency key, so renaming such a
 /// variant changes the runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum ClientOperation {
     /// Creates the key, with one label.
     Create {
         /// The label's value.
@@ -49,27 +49,36 @@ pub enum Ask {
     },
 }
 
-impl Ask {
+impl ClientOperation {
     /// True if the operation changes the key.
-    pub fn changes(self) -> bool {
+    pub fn is_change(self) -> bool {
         match self {
-            Ask::Create { .. } | Ask::Rotate | Ask::Disable | Ask::Enable | Ask::Relabel { .. } => true,
-            Ask::Get | Ask::Encrypt { .. } | Ask::Decrypt { .. } => false,
+            ClientOperation::Create { .. }
+            | ClientOperation::Rotate
+            | ClientOperation::Disable
+            | ClientOperation::Enable
+            | ClientOperation::Relabel { .. } => true,
+            ClientOperation::Get | ClientOperation::Encrypt { .. } | ClientOperation::Decrypt { .. } => false,
         }
     }
 
     /// The staleness that the client accepts, in milliseconds.
     pub fn stale_ms(self) -> u32 {
         match self {
-            Ask::Encrypt { stale_ms } | Ask::Decrypt { stale_ms, .. } => stale_ms,
-            Ask::Create { .. } | Ask::Rotate | Ask::Disable | Ask::Enable | Ask::Relabel { .. } | Ask::Get => 0,
+            ClientOperation::Encrypt { stale_ms } | ClientOperation::Decrypt { stale_ms, .. } => stale_ms,
+            ClientOperation::Create { .. }
+            | ClientOperation::Rotate
+            | ClientOperation::Disable
+            | ClientOperation::Enable
+            | ClientOperation::Relabel { .. }
+            | ClientOperation::Get => 0,
         }
     }
 }
 
 /// The outcome of an operation, as the client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum ClientOutcome {
     /// The key's metadata, as it was read or as the change left it.
     Key(Box<KeyRecord>),
     /// A ciphertext.
@@ -100,37 +109,37 @@ pub enum Seen {
 
 /// One attempt of an operation, on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Attempt {
+pub struct NodeAttempt {
     /// The node that was called.
     pub node: NodeId,
     /// When the node received the request.
-    pub received: Moment,
+    pub received: Timestamp,
     /// When the node sent its response, if it did.
-    pub handed: Option<Moment>,
+    pub responded: Option<Timestamp>,
     /// True if the response carried data: a key's metadata, a ciphertext or a plaintext.
     pub served: bool,
 }
 
 /// One client operation. Retries under the same request id, on any node, belong to the same entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Deed {
+pub struct HistoryEntry {
     /// The client's number.
     pub client: u64,
     /// The key's number in this run.
     pub key: u64,
     /// The operation.
-    pub req: Ask,
+    pub op: ClientOperation,
     /// When the client invoked the operation.
-    pub began: Moment,
+    pub invoked: Timestamp,
     /// When the client learned the outcome. `None` if the outcome is unknown.
-    pub ended: Option<Moment>,
+    pub completed: Option<Timestamp>,
     /// When the client stopped waiting and retrying, with or without a response. After that, no node decides the
     /// operation again.
-    pub left: Moment,
+    pub stopped_waiting: Timestamp,
     /// The outcome.
-    pub seen: Seen,
+    pub outcome: ClientOutcome,
     /// The revision in the response, or 0 if there was none.
     pub revision: u64,
     /// All attempts that reached a node.
-    pub attempts: Vec<Attempt>,
+    pub attempts: Vec<NodeAttempt>,
 }

@@ -1,12 +1,12 @@
 //! HSM workload: adds and removes key slots, changes whether unsealing needs both custodians and an HSM, and unplugs
 //! HSMs.
 
-use crate::api::Errand;
-use crate::approvals::{all_approve, was_approved};
-use crate::dice::Dice;
+use crate::api::ApiCall;
+use crate::approvals::{approve_pending_calls, check_approved_by_quorum};
+use crate::ceremonies::register_new_keyring_secrets;
 use crate::invariants::Invariant;
-use crate::people::watch_next_keyring;
-use crate::scene::Scene;
+use crate::prng::Prng;
+use crate::simulation::Simulation;
 use claviger_core::custody::key_slot::{KeySlot, SlotKind};
 use claviger_core::decide::{self, IdempotencyKey};
 use claviger_core::error::{Error, InvalidRequest};
@@ -16,115 +16,119 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Most attempts of a call that needs approval. Custodians approve it between attempts.
-const APPROVED_WITHIN: usize = 5;
+const APPROVAL_ATTEMPTS_MAX: usize = 5;
 
 /// Changes slots and unplugs HSMs at random, during the planned faults. Does nothing in a cluster without HSMs.
-pub async fn tend_hsms(scene: Arc<Scene>) {
-    let dice = scene.dice("whoever tends the HSMs");
-    let mut first = scene.cluster.counted();
-    while scene.plan.hsms && !scene.is_over() {
-        let node = first.pop().or_else(|| dice.pick(&scene.cluster.counted()).copied());
-        match (node, dice.roll(0..8)) {
+pub async fn run_hsm_workload(sim: Arc<Simulation>) {
+    let prng = sim.prng("whoever tends the HSMs");
+    let mut unvisited = sim.cluster.voters();
+    while sim.plan.hsms && !sim.is_load_over() {
+        let node = unvisited.pop().or_else(|| prng.pick(&sim.cluster.voters()).copied());
+        match (node, prng.in_range(0..8)) {
             // Any node may be the last survivor, so each needs a slot before HSMs become mandatory.
-            (Some(node), 0) if scene.plan.both => {
-                let both = every_node_has_a_slot(&scene, node) && dice.once_in(2);
-                requires(&scene, node, both, &dice).await;
+            (Some(node), 0) if sim.plan.may_require_both => {
+                let both = every_node_has_a_slot(&sim, node) && prng.once_in(2);
+                set_unseal_requirement(&sim, node, both, &prng).await;
             }
-            (Some(node), 0) => _ = removes(&scene, node, &dice).await,
-            (Some(node), 1) => is_away_for_a_while(&scene, node, &dice).await,
-            (Some(node), _) => _ = adds(&scene, node, &dice).await,
+            (Some(node), 0) => _ = remove_random_slot(&sim, node, &prng).await,
+            (Some(node), 1) => unplug_hsm_temporarily(&sim, node, &prng).await,
+            (Some(node), _) => _ = add_slot(&sim, node, &prng).await,
             (None, _) => {}
         }
-        tokio::time::sleep(Duration::from_millis(dice.roll(1_000..60_000))).await;
+        tokio::time::sleep(Duration::from_millis(prng.in_range(1_000..60_000))).await;
     }
 }
 
 /// Adds a key slot for the HSM of `node`. Returns true if that was acknowledged.
-pub async fn adds(scene: &Arc<Scene>, node: NodeId, dice: &Dice) -> bool {
-    let errand = Errand::of_root(scene, Operation::AddSlot, dice);
-    let added = errand
-        .run(node, move |life, ctx| Box::pin(async move { life.node.unsealer().add_slot(ctx, (node, None)).await }));
+pub async fn add_slot(sim: &Arc<Simulation>, node: NodeId, prng: &Prng) -> bool {
+    let call = ApiCall::as_root(sim, Operation::AddSlot, prng);
+    let added = call.run(node, move |process, ctx| {
+        Box::pin(async move { process.node.unsealer().add_slot(ctx, (node, None)).await })
+    });
     let answer = added.await.answer;
-    told(scene, node, "added slot", answer.map(|answer| answer.map(|(slot, _)| slot)))
+    record_slot_change(sim, node, "added slot", answer.map(|answer| answer.map(|(slot, _)| slot)))
 }
 
 /// The key slots in the view of `node`.
-fn slots_at(scene: &Scene, node: NodeId) -> Vec<KeySlot> {
-    let found = scene.cluster.life(node).map(|life| decide::slots(&life.node.ledger().view()));
+fn read_slots(sim: &Simulation, node: NodeId) -> Vec<KeySlot> {
+    let found = sim.cluster.process(node).map(|process| decide::read_slots(&process.node.ledger().view()));
     found.and_then(Result::ok).unwrap_or_default()
 }
 
-fn every_node_has_a_slot(scene: &Scene, node: NodeId) -> bool {
-    let slots = slots_at(scene, node);
-    let has =
-        |node: &NodeId| slots.iter().any(|slot| matches!(slot.kind, SlotKind::Hsm { node: of, .. } if of == *node));
-    scene.cluster.all().iter().all(has)
+fn every_node_has_a_slot(sim: &Simulation, node: NodeId) -> bool {
+    let slots = read_slots(sim, node);
+    let has_slot = |node: &NodeId| {
+        slots.iter().any(|slot| matches!(slot.kind, SlotKind::Hsm { node: owner, .. } if owner == *node))
+    };
+    sim.cluster.node_ids().iter().all(has_slot)
 }
 
 /// Asks `node` to remove a random HSM slot. Returns true if that was acknowledged.
-pub async fn removes(scene: &Arc<Scene>, node: NodeId, dice: &Dice) -> bool {
-    let slots = slots_at(scene, node);
-    let of = |slot: &KeySlot| match slot.kind {
+pub async fn remove_random_slot(sim: &Arc<Simulation>, node: NodeId, prng: &Prng) -> bool {
+    let slots = read_slots(sim, node);
+    let as_hsm_slot = |slot: &KeySlot| match slot.kind {
         SlotKind::Hsm { node, .. } => Some((slot.number, node)),
         SlotKind::Custodians { .. } | SlotKind::Static => None,
     };
-    let theirs: Vec<(u32, NodeId)> = slots.iter().filter_map(of).collect();
-    let Some(slot) = dice.pick(&theirs).copied() else { return false };
-    let errand = Errand::of_root(scene, Operation::RemoveSlot, dice);
-    let removed = errand
-        .run(node, move |life, ctx| Box::pin(async move { life.node.unsealer().remove_slot(ctx, (slot, None)).await }));
+    let hsm_slots: Vec<(u32, NodeId)> = slots.iter().filter_map(as_hsm_slot).collect();
+    let Some(slot) = prng.pick(&hsm_slots).copied() else { return false };
+    let call = ApiCall::as_root(sim, Operation::RemoveSlot, prng);
+    let removed = call.run(node, move |process, ctx| {
+        Box::pin(async move { process.node.unsealer().remove_slot(ctx, (slot, None)).await })
+    });
     let answer = removed.await.answer;
-    let gone = told(scene, node, "removed slot", answer.map(|answer| answer.map(|(slot, _)| slot)));
-    watch_next_keyring(scene, scene.cluster.life(node));
+    let gone = record_slot_change(sim, node, "removed slot", answer.map(|answer| answer.map(|(slot, _)| slot)));
+    register_new_keyring_secrets(sim, sim.cluster.process(node));
     gone
 }
 
 /// Sets whether unsealing needs both custodians and an HSM, or either. Returns true if that was acknowledged.
-pub async fn requires(scene: &Arc<Scene>, node: NodeId, both: bool, dice: &Dice) -> bool {
+pub async fn set_unseal_requirement(sim: &Arc<Simulation>, node: NodeId, both: bool, prng: &Prng) -> bool {
     let mut answer = None;
-    for _ in 0..APPROVED_WITHIN {
+    for _ in 0..APPROVAL_ATTEMPTS_MAX {
         // Each attempt is a new request with the same body.
-        let asked = IdempotencyKey::new(RequestId(dice.bytes()), if both { b"both" } else { b"either" });
-        let errand = Errand::of_root(scene, Operation::RequireSlots, dice);
-        let said = errand.run(node, move |life, ctx| {
-            Box::pin(async move { life.node.unsealer().require_slots(ctx, (both, Some(asked))).await })
+        let idempotency_key = IdempotencyKey::new(RequestId(prng.bytes()), if both { b"both" } else { b"either" });
+        let call = ApiCall::as_root(sim, Operation::RequireSlots, prng);
+        let response = call.run(node, move |process, ctx| {
+            Box::pin(async move { process.node.unsealer().require_slots(ctx, (both, Some(idempotency_key))).await })
         });
-        answer = said.await.answer;
+        answer = response.await.answer;
         if !matches!(answer, Some(Err(Error::InvalidRequest(InvalidRequest::Unapproved(..))))) {
             break;
         }
-        all_approve(scene, dice, Operation::RequireSlots).await;
+        approve_pending_calls(sim, prng, Operation::RequireSlots).await;
     }
     let what = if both {
         "unsealing needs custodians and an HSM, root key"
     } else {
         "unsealing needs custodians or an HSM, root key"
     };
-    let done = told(scene, node, what, answer.map(|answer| answer.map(|(root, _)| root)));
-    watch_next_keyring(scene, scene.cluster.life(node));
+    let done = record_slot_change(sim, node, what, answer.map(|answer| answer.map(|(root, _)| root)));
+    register_new_keyring_secrets(sim, sim.cluster.process(node));
     if done {
-        was_approved(scene, dice, Operation::RequireSlots).await;
+        check_approved_by_quorum(sim, prng, Operation::RequireSlots).await;
     }
     done
 }
 
-async fn is_away_for_a_while(scene: &Arc<Scene>, node: NodeId, dice: &Dice) {
-    let Some(hsm) = scene.cluster.hsm(node) else { return };
-    scene.trace.tell(node.0, "HSM unplugged");
-    hsm.take_out(true);
-    tokio::time::sleep(Duration::from_millis(dice.roll(1_000..90_000))).await;
-    hsm.take_out(false);
+async fn unplug_hsm_temporarily(sim: &Arc<Simulation>, node: NodeId, prng: &Prng) {
+    let Some(hsm) = sim.cluster.hsm(node) else { return };
+    sim.trace.log_event(node.0, "HSM unplugged");
+    hsm.set_disconnected(true);
+    tokio::time::sleep(Duration::from_millis(prng.in_range(1_000..90_000))).await;
+    hsm.set_disconnected(false);
 }
 
-fn told(scene: &Arc<Scene>, node: NodeId, what: &str, answer: Option<Result<u64, Error>>) -> bool {
+fn record_slot_change(sim: &Arc<Simulation>, node: NodeId, what: &str, answer: Option<Result<u64, Error>>) -> bool {
     let done = matches!(answer, Some(Ok(_)));
     match answer {
         Some(Ok(number)) => {
-            scene.trace.tell(node.0, &format!("{what} {number}"));
-            scene.count(|tally| tally.slots += 1);
+            sim.trace.log_event(node.0, &format!("{what} {number}"));
+            sim.update_stats(|stats| stats.slot_changes += 1);
         }
         Some(Err(Error::Internal(cause))) => {
-            scene.board.broke(Invariant::Sound, format!("a slot change fails with an internal error: {cause}"));
+            sim.violations
+                .report(Invariant::NoNodeFailure, format!("a slot change fails with an internal error: {cause}"));
         }
         Some(Err(_)) | None => {}
     }

@@ -1,12 +1,12 @@
 //! Key lifecycle workload: a key is rotated on a schedule, an administrator destroys each old version, and a client
 //! uses the key.
 
-use crate::api::Errand;
-use crate::dice::Dice;
+use crate::api::ApiCall;
 use crate::invariants::Invariant;
-use crate::scene::Scene;
-use claviger_core::audit::OutcomeWord;
-use claviger_core::ciphertext::Context;
+use crate::prng::Prng;
+use crate::simulation::Simulation;
+use claviger_core::audit::OutcomeCode;
+use claviger_core::ciphertext::EncryptionContext;
 use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
 use claviger_core::error::UnavailableReason;
 use claviger_core::key::{Algorithm, KeyRecord, Labels, VersionState};
@@ -14,62 +14,73 @@ use claviger_core::name::{KeyName, NodeId};
 use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{
-    CreateRequest, DecryptRequest, EncryptRequest, ReadOptions, UpdateRequest, VersionRequest,
+    CreateKeyParams, DecryptRequest, EncryptRequest, KeyVersionRequest, ReadOptions, UpdateKeyParams,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How often simulated nodes scan for keys that are due.
-pub const WALK_EVERY: Duration = Duration::from_secs(15);
-const PERIOD: Duration = Duration::from_secs(60);
-const WAIT: Duration = Duration::from_secs(150);
+pub const SCHEDULE_SCAN_INTERVAL: Duration = Duration::from_secs(15);
+const ROTATION_PERIOD: Duration = Duration::from_secs(60);
+const DESTROY_WAIT: Duration = Duration::from_secs(150);
 
-struct KeyOwner {
-    scene: Arc<Scene>,
-    dice: Dice,
+struct KeyLifecycleWorkload {
+    sim: Arc<Simulation>,
+    prng: Prng,
     name: KeyName,
     ciphertexts: BTreeMap<u32, Vec<u8>>,
     /// When the destruction of each version was first requested.
-    asked: BTreeMap<u32, Duration>,
+    destroy_requested: BTreeMap<u32, Duration>,
 }
 
 /// Runs in only half of all runs, because each destruction purges the logs, and some runs need long logs.
-pub async fn rotate_and_destroy(scene: Arc<Scene>) {
-    let (dice, began) = (scene.dice("key lifecycle"), scene.trace.elapsed());
-    if dice.once_in(2) {
+pub async fn run_key_lifecycle_workload(sim: Arc<Simulation>) {
+    let (prng, started) = (sim.prng("key lifecycle"), sim.trace.elapsed());
+    if prng.once_in(2) {
         return;
     }
     let name = "tenants/acme/keys/scheduled".parse().expect("a name");
-    let mut owner = KeyOwner { scene: scene.clone(), dice, name, ciphertexts: BTreeMap::new(), asked: BTreeMap::new() };
-    while !scene.is_over() {
-        tokio::time::sleep(Duration::from_millis(owner.dice.roll(2_000..8_000))).await;
-        let Some(node) = owner.dice.pick(&scene.cluster.counted()).copied() else { continue };
-        match owner.check(node, began) {
-            Some(_) if owner.dice.once_in(4) => owner.hang_up(node).await,
-            Some(key) => owner.act(node, &key).await,
-            None => owner.create(node).await,
+    let mut workload = KeyLifecycleWorkload {
+        sim: sim.clone(),
+        prng,
+        name,
+        ciphertexts: BTreeMap::new(),
+        destroy_requested: BTreeMap::new(),
+    };
+    while !sim.is_load_over() {
+        tokio::time::sleep(Duration::from_millis(workload.prng.in_range(2_000..8_000))).await;
+        let Some(node) = workload.prng.pick(&sim.cluster.voters()).copied() else { continue };
+        match workload.check_key(node, started) {
+            Some(_) if workload.prng.once_in(4) => workload.abandon_update(node).await,
+            Some(key) => workload.destroy_or_use_version(node, &key).await,
+            None => workload.create_key(node).await,
         }
     }
 }
 
-impl KeyOwner {
+impl KeyLifecycleWorkload {
     /// Checks the key in the view of `node`, and returns it.
-    fn check(&self, node: NodeId, began: Duration) -> Option<KeyRecord> {
-        let life = self.scene.cluster.life(node).filter(|life| life.node.is_open())?;
-        let (eye, view, now) = (self.scene.eye.get()?, life.node.ledger().view(), self.scene.trace.elapsed());
-        let (key, lifecycle) = (eye.key(&view, &self.name)?, &self.scene.invariants.lifecycle);
-        lifecycle.rotated(&key, PERIOD, now - began);
+    fn check_key(&self, node: NodeId, started: Duration) -> Option<KeyRecord> {
+        let process = self.sim.cluster.process(node).filter(|process| process.node.is_open())?;
+        let (oracle, view, now) = (self.sim.oracle.get()?, process.node.ledger().view(), self.sim.trace.elapsed());
+        let (key, lifecycle) = (oracle.read_key(&view, &self.name)?, &self.sim.invariants.lifecycle);
+        lifecycle.check_rotations(&key, ROTATION_PERIOD, now - started);
         for version in key.versions.iter().filter(|version| version.state.is_destroyed()) {
-            let waited = self.asked.get(&version.number).map(|asked| now - *asked);
-            lifecycle.destroyed(version.number, eye.material(&view, &key, version).is_some(), waited, WAIT);
+            let waited = self.destroy_requested.get(&version.number).map(|requested| now - *requested);
+            lifecycle.check_destruction(
+                version.number,
+                oracle.decrypt_material(&view, &key, version).is_some(),
+                waited,
+                DESTROY_WAIT,
+            );
         }
         for record in
-            life.node.audit_records_from(0).iter().filter(|record| record.operation == Some(Operation::UpdateKey))
+            process.node.audit_records_from(0).iter().filter(|record| record.operation == Some(Operation::UpdateKey))
         {
             let Some(txn) = record.txn else { continue };
-            let is_late = record.outcome == OutcomeWord::of::<()>(&Err(UnavailableReason::Deadline.into()));
-            self.scene.board.expect(Invariant::Audit, !is_late || !eye.has_audit_record_of(&view, txn), || {
+            let is_late = record.outcome == OutcomeCode::from_result::<()>(&Err(UnavailableReason::Deadline.into()));
+            self.sim.violations.check(Invariant::Audit, !is_late || !oracle.has_audit_record_of(&view, txn), || {
                 format!("node {node} has recorded a change that took effect as `deadline`")
             });
         }
@@ -77,65 +88,71 @@ impl KeyOwner {
     }
 
     /// Requests a change, and disconnects at a random point of it.
-    async fn hang_up(&self, node: NodeId) {
+    async fn abandon_update(&self, node: NodeId) {
         let change = UpdateKeyRequest { labels: Some(Labels::new()), ..UpdateKeyRequest::default() };
-        let req = UpdateRequest { name: self.name.clone(), change, request: None };
-        let patience = Duration::from_micros(self.dice.spread(500, 300_000));
-        Errand { patience, ..self.errand(Operation::UpdateKey) }
-            .run(node, |life, ctx| Box::pin(async move { life.node.service().update_key(ctx, req).await }))
+        let request = UpdateKeyParams { name: self.name.clone(), change, idempotency_key: None };
+        let timeout = Duration::from_micros(self.prng.log_uniform(500, 300_000));
+        ApiCall { timeout, ..self.new_call(Operation::UpdateKey) }
+            .run(node, |process, ctx| Box::pin(async move { process.node.service().update_key(ctx, request).await }))
             .await;
     }
 
-    async fn create(&self, node: NodeId) {
-        let [rotation_period_ms, destroy_wait_ms] = [PERIOD, WAIT].map(|time| Some(time.as_millis() as u64));
+    async fn create_key(&self, node: NodeId) {
+        let [rotation_period_ms, destroy_wait_ms] =
+            [ROTATION_PERIOD, DESTROY_WAIT].map(|time| Some(time.as_millis() as u64));
         let options = KeyOptions { rotation_period_ms, destroy_wait_ms, ..KeyOptions::default() };
-        let req = CreateRequest {
+        let request = CreateKeyParams {
             name: self.name.clone(),
             algorithm: Algorithm::Aes256Gcm,
             labels: Labels::new(),
             options,
-            request: None,
+            idempotency_key: None,
         };
-        self.errand(Operation::CreateKey)
-            .run(node, |life, ctx| Box::pin(async move { life.node.service().create_key(ctx, req).await }))
+        self.new_call(Operation::CreateKey)
+            .run(node, |process, ctx| Box::pin(async move { process.node.service().create_key(ctx, request).await }))
             .await;
     }
 
-    async fn act(&mut self, node: NodeId, key: &KeyRecord) {
-        let (name, context, read) = (self.name.clone(), Context::empty(), ReadOptions::default());
+    async fn destroy_or_use_version(&mut self, node: NodeId, key: &KeyRecord) {
+        let (name, context, read) = (self.name.clone(), EncryptionContext::empty(), ReadOptions::default());
         let old =
             key.versions.iter().find(|version| version.number < key.primary && version.state == VersionState::Enabled);
         let destroyed = key.versions.iter().rfind(|version| version.state.is_destroyed());
         if let Some(old) = old {
-            self.asked.entry(old.number).or_insert(self.scene.trace.elapsed());
-            let req = VersionRequest { name, version: Some(old.number), request: None };
-            self.errand(Operation::DestroyKeyVersion)
-                .run(node, |life, ctx| Box::pin(async move { life.node.service().destroy_key_version(ctx, req).await }))
+            self.destroy_requested.entry(old.number).or_insert(self.sim.trace.elapsed());
+            let request = KeyVersionRequest { name, version: Some(old.number), idempotency_key: None };
+            self.new_call(Operation::DestroyKeyVersion)
+                .run(node, |process, ctx| {
+                    Box::pin(async move { process.node.service().destroy_key_version(ctx, request).await })
+                })
                 .await;
         } else if !self.ciphertexts.contains_key(&key.primary) {
-            let req = EncryptRequest { name, plaintext: SecretBytes::take(b"for a while".to_vec()), context, read };
-            let errand = self.errand(Operation::Encrypt);
-            let done = errand
-                .run(node, |life, ctx| Box::pin(async move { life.node.service().encrypt(ctx, req).await }))
+            let request =
+                EncryptRequest { name, plaintext: SecretBytes::from_vec(b"for a while".to_vec()), context, read };
+            let call = self.new_call(Operation::Encrypt);
+            let done = call
+                .run(node, |process, ctx| Box::pin(async move { process.node.service().encrypt(ctx, request).await }))
                 .await;
-            self.ciphertexts.extend(done.answer.and_then(Result::ok).map(|(made, _)| (made.version, made.ciphertext)));
+            self.ciphertexts.extend(
+                done.answer.and_then(Result::ok).map(|(encrypted, _)| (encrypted.version, encrypted.ciphertext)),
+            );
         } else if let Some((number, ciphertext)) =
             destroyed.and_then(|version| self.ciphertexts.get_key_value(&version.number))
         {
             // Try any node, even one that has not applied the destruction yet.
-            let node = self.dice.pick(&self.scene.cluster.counted()).copied().unwrap_or(node);
-            let req = DecryptRequest { name, ciphertext: ciphertext.clone(), version: 0, context, read };
-            let errand = self.errand(Operation::Decrypt);
-            let done = errand
-                .run(node, |life, ctx| Box::pin(async move { life.node.service().decrypt(ctx, req).await }))
+            let node = self.prng.pick(&self.sim.cluster.voters()).copied().unwrap_or(node);
+            let request = DecryptRequest { name, ciphertext: ciphertext.clone(), version: 0, context, read };
+            let call = self.new_call(Operation::Decrypt);
+            let done = call
+                .run(node, |process, ctx| Box::pin(async move { process.node.service().decrypt(ctx, request).await }))
                 .await;
-            self.scene.invariants.lifecycle.tried(*number, done.served);
+            self.sim.invariants.lifecycle.check_destroyed_decryption(*number, done.served);
         }
     }
 
-    fn errand(&self, operation: Operation) -> Errand<'_> {
+    fn new_call(&self, operation: Operation) -> ApiCall<'_> {
         let is_use = matches!(operation, Operation::Encrypt | Operation::Decrypt);
-        let guest = if is_use { &self.scene.clients[0] } else { &self.scene.root };
-        Errand { guest, patience: WALK_EVERY, ..Errand::of_root(&self.scene, operation, &self.dice) }
+        let principal = if is_use { &self.sim.clients[0] } else { &self.sim.root };
+        ApiCall { principal, timeout: SCHEDULE_SCAN_INTERVAL, ..ApiCall::as_root(&self.sim, operation, &self.prng) }
     }
 }

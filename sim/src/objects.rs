@@ -1,124 +1,129 @@
 //! Workload that registers, exports and destroys managed objects, with each step on a random node.
 
-use crate::api::Errand;
-use crate::dice::Dice;
+use crate::api::ApiCall;
+use crate::credentials::SimPrincipal;
 use crate::invariants::Invariant;
-use crate::papers::Guest;
-use crate::scene::Scene;
-use claviger_core::decide::{NewObject, Role};
+use crate::prng::Prng;
+use crate::simulation::Simulation;
+use claviger_core::decide::{CallerRoles, NewObject};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{NodeId, Segment};
 use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectSpec};
-use claviger_core::policy::{KeyGrant, Operation, RoleKind, RoleSet, Use, UseSet};
+use claviger_core::policy::{GrantUse, KeyGrant, Operation, RoleKind, RoleSet, UseSet};
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{NewObjectRequest, SetRoleRequest};
 use std::sync::Arc;
 use std::time::Duration;
 
-struct ObjectOwner {
-    scene: Arc<Scene>,
-    dice: Dice,
-    guest: Guest,
+struct ObjectWorkload {
+    sim: Arc<Simulation>,
+    prng: Prng,
+    principal: SimPrincipal,
     tenant: Segment,
 }
 
 /// Runs in only a quarter of all runs, because each destruction purges the logs, and some runs need long logs.
-pub async fn register_and_destroy(scene: Arc<Scene>) {
-    let (dice, guest) = (scene.dice("objects"), Guest::new(scene.plan.seed, "service", "database"));
-    let owner = ObjectOwner { scene, dice, guest, tenant: "acme".parse().expect("a name") };
-    if owner.dice.once_in(4) {
-        while !owner.scene.is_over() {
-            owner.one_object().await;
+pub async fn run_object_workload(sim: Arc<Simulation>) {
+    let (prng, principal) = (sim.prng("objects"), SimPrincipal::new(sim.plan.seed, "service", "database"));
+    let workload = ObjectWorkload { sim, prng, principal, tenant: "acme".parse().expect("a name") };
+    if workload.prng.once_in(4) {
+        while !workload.sim.is_load_over() {
+            workload.run_object_lifecycle().await;
         }
     }
 }
 
-impl ObjectOwner {
+impl ObjectWorkload {
     /// Pauses, and then picks a node. `None` if that node is unusable or the load has ended.
-    async fn next_node(&self) -> Option<NodeId> {
-        tokio::time::sleep(Duration::from_millis(self.dice.roll(1..6_000))).await;
-        self.any_node().filter(|_| !self.scene.is_over())
+    async fn pause_and_pick_node(&self) -> Option<NodeId> {
+        tokio::time::sleep(Duration::from_millis(self.prng.in_range(1..6_000))).await;
+        self.pick_node().filter(|_| !self.sim.is_load_over())
     }
 
     /// `None` if the chosen node is down or below the feature level. Such a node would audit the refusal as an older
     /// operation.
-    fn any_node(&self) -> Option<NodeId> {
-        let life = self.scene.cluster.life(*self.dice.pick(&self.scene.cluster.counted())?)?;
-        (life.node.ledger().view().feature_level() >= FeatureLevel::OBJECTS).then_some(life.id)
+    fn pick_node(&self) -> Option<NodeId> {
+        let process = self.sim.cluster.process(*self.prng.pick(&self.sim.cluster.voters())?)?;
+        (process.node.ledger().view().feature_level() >= FeatureLevel::OBJECTS).then_some(process.id)
     }
 
     /// Registers, exports and destroys one object. Abandons it if the response to a change is lost.
-    async fn one_object(&self) -> Option<()> {
-        let node = self.next_node().await?;
-        let material: Vec<u8> = (0..32).map(|_| self.dice.roll(0..256) as u8).collect();
-        self.scene.invariants.clear.watch("the material of an object", &material);
-        let path = self.register(node, SecretBytes::take(material.clone())).await?;
-        let is_kept = match self.export(&path).await {
+    async fn run_object_lifecycle(&self) -> Option<()> {
+        let node = self.pause_and_pick_node().await?;
+        let material: Vec<u8> = (0..32).map(|_| self.prng.in_range(0..256) as u8).collect();
+        self.sim.invariants.secret_leak.watch("the material of an object", &material);
+        let path = self.register(node, SecretBytes::from_vec(material.clone())).await?;
+        let is_intact = match self.export(&path).await {
             Some(Ok(exported)) => exported.expose() == material,
-            Some(Err(why)) => why != InvalidRequest::NotFound.into() && !matches!(why, Error::Internal(_)),
+            Some(Err(error)) => error != InvalidRequest::NotFound.into() && !matches!(error, Error::Internal(_)),
             None => true,
         };
-        self.scene
-            .board
-            .expect(Invariant::Linearizable, is_kept, || format!("{path} is not exported as it was registered"));
-        let (errand, req) = (self.errand(Operation::DestroyObject), (path.clone(), None));
-        let destroyed = errand.run(self.next_node().await?, |life, ctx| {
-            Box::pin(async move { life.node.service().destroy_object(ctx, req).await })
+        self.sim
+            .violations
+            .check(Invariant::Linearizable, is_intact, || format!("{path} is not exported as it was registered"));
+        let (call, request) = (self.new_call(Operation::DestroyObject), (path.clone(), None));
+        let destroyed = call.run(self.pause_and_pick_node().await?, |process, ctx| {
+            Box::pin(async move { process.node.service().destroy_object(ctx, request).await })
         });
         destroyed.await.answer?.ok()?;
         let is_gone = self.export(&path).await?.is_err();
-        self.scene.board.expect(Invariant::Destroyed, is_gone, || format!("{path} is exported after its destruction"));
+        self.sim
+            .violations
+            .check(Invariant::Destroyed, is_gone, || format!("{path} is exported after its destruction"));
         Some(())
     }
 
     async fn register(&self, node: NodeId, material: SecretBytes) -> Option<ObjectPath> {
         let new = NewObject {
-            spec: ObjectSpec::raw(ObjectKind::SecretData, 0, 0, 0),
+            spec: ObjectSpec::new_raw(ObjectKind::SecretData, 0, 0, 0),
             metadata: ObjectMetadata::default(),
             active: false,
         };
-        let (errand, req) = (
-            self.errand(Operation::RegisterObject),
-            (NewObjectRequest { tenant: self.tenant.clone(), new, request: None }, material),
+        let (call, request) = (
+            self.new_call(Operation::RegisterObject),
+            (NewObjectRequest { tenant: self.tenant.clone(), new, idempotency_key: None }, material),
         );
-        let answer = errand
-            .run(node, |life, ctx| Box::pin(async move { life.node.service().register_object(ctx, req).await }))
+        let answer = call
+            .run(node, |process, ctx| {
+                Box::pin(async move { process.node.service().register_object(ctx, request).await })
+            })
             .await
             .answer?;
         if answer == Err(Error::Denied) {
             let grant = KeyGrant {
                 tenant: self.tenant.clone(),
                 key: None,
-                uses: UseSet::of(&[Use::CreateObjects, Use::ExportObjects, Use::DestroyObjects]),
+                uses: UseSet::from_uses(&[GrantUse::CreateObjects, GrantUse::ExportObjects, GrantUse::DestroyObjects]),
             };
-            let role = Role {
-                identity: self.guest.identity.clone(),
-                kinds: RoleSet::of(&[RoleKind::KeyUser]),
+            let role = CallerRoles {
+                identity: self.principal.identity.clone(),
+                kinds: RoleSet::from_kinds(&[RoleKind::KeyUser]),
                 grants: vec![grant],
             };
-            let (errand, req) = (
-                Errand { guest: &self.scene.root, ..self.errand(Operation::SetRole) },
-                SetRoleRequest { role, expected: None, request: None },
+            let (call, request) = (
+                ApiCall { principal: &self.sim.root, ..self.new_call(Operation::SetRole) },
+                SetRoleRequest { role, expected: None, idempotency_key: None },
             );
-            errand.run(node, |life, ctx| Box::pin(async move { life.node.service().set_role(ctx, req).await })).await;
+            call.run(node, |process, ctx| Box::pin(async move { process.node.service().set_role(ctx, request).await }))
+                .await;
         }
         Some(answer.ok()?.0.path)
     }
 
     async fn export(&self, path: &ObjectPath) -> Option<Result<SecretBytes, Error>> {
-        let (errand, path, node) = (self.errand(Operation::ExportObject), path.clone(), self.any_node()?);
-        let done = errand
-            .run(node, |life, ctx| Box::pin(async move { life.node.service().export_object(ctx, path).await }))
+        let (call, path, node) = (self.new_call(Operation::ExportObject), path.clone(), self.pick_node()?);
+        let done = call
+            .run(node, |process, ctx| Box::pin(async move { process.node.service().export_object(ctx, path).await }))
             .await;
         Some(done.answer?.map(|((_, material), _)| material))
     }
 
-    fn errand(&self, operation: Operation) -> Errand<'_> {
-        Errand {
-            guest: &self.guest,
-            patience: Duration::from_secs(10),
-            ..Errand::of_root(&self.scene, operation, &self.dice)
+    fn new_call(&self, operation: Operation) -> ApiCall<'_> {
+        ApiCall {
+            principal: &self.principal,
+            timeout: Duration::from_secs(10),
+            ..ApiCall::as_root(&self.sim, operation, &self.prng)
         }
     }
 }

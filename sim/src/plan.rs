@@ -2,34 +2,34 @@
 //! schedule of faults. Each seed disables a random subset of the fault kinds, and draws parameters from wide ranges
 //! (Groce and others, "Swarm testing", 2012).
 
-use crate::dice::Dice;
-use claviger_server::Timings;
+use crate::prng::Prng;
+use claviger_server::LedgerTimings;
 use std::fmt;
 use std::time::Duration;
 
 /// A kind of fault that a plan can schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum FaultKind {
     /// The leader is partitioned from all other nodes.
     IsolateLeader,
     /// A random minority is partitioned from all other nodes.
-    Partition,
+    IsolateMinority,
     /// One node can only send, or only receive.
-    OneWay,
+    OneWayPartition,
     /// The nodes form a chain, in which each reaches only its neighbours.
-    ConfigChain,
+    ChainPartition,
     /// All Raft frames from and to one node are dropped. Other frames pass.
-    RaftMuted,
+    RaftBlocked,
     /// One link is slow in one direction.
     SlowLink,
     /// Many frames are lost, delayed and duplicated.
-    Storm,
+    LossyNetwork,
     /// The remote region is partitioned from all other nodes.
-    FarCut,
+    IsolateRegion,
     /// Links are cut during snapshot transfers.
     SnapshotCuts,
     /// The sender or receiver of a snapshot crashes during the transfer, or a bit of the staged snapshot flips.
-    SnapshotBlows,
+    SnapshotCrashes,
     /// One node loses power.
     CrashOne,
     /// A majority loses power at once.
@@ -37,9 +37,9 @@ pub enum Kind {
     /// All nodes lose power at once.
     CrashAll,
     /// A process is paused, and later resumed.
-    Stop,
+    PauseProcess,
     /// A process is short of processor time: its tasks are delayed between their steps.
-    Starve,
+    StarveProcess,
     /// One wall clock jumps forward or back.
     ClockJump,
     /// The disk of one node is slow.
@@ -49,62 +49,65 @@ pub enum Kind {
     /// The disk of one node is full for a while.
     DiskFull,
     /// The disk of one node is corrupted while the node is down.
-    Damage,
+    CorruptDisk,
     /// The disk of one node is wiped.
-    Wipe,
+    WipeDisk,
     /// The disk of one node, or only its tables, is rolled back to an earlier image.
-    OldDisk,
+    RollBackDisk,
     /// A bit flips in the memory of one node.
-    Stray,
+    CorruptMemory,
     /// An operator seals one node.
     SealOne,
     /// An operator seals all nodes.
     SealAll,
     /// An operator transfers the leadership.
-    Transfer,
+    TransferLeader,
     /// All wall clocks jump forward, and later back.
     BadTimeSource,
 }
 
-impl Kind {
+impl FaultKind {
     /// All kinds. Plans are drawn in this order, so reordering changes the run of every seed.
-    pub const ALL: [Kind; 27] = [
-        Kind::IsolateLeader,
-        Kind::Partition,
-        Kind::OneWay,
-        Kind::ConfigChain,
-        Kind::RaftMuted,
-        Kind::SlowLink,
-        Kind::Storm,
-        Kind::FarCut,
-        Kind::SnapshotCuts,
-        Kind::SnapshotBlows,
-        Kind::CrashOne,
-        Kind::CrashMajority,
-        Kind::CrashAll,
-        Kind::Stop,
-        Kind::Starve,
-        Kind::ClockJump,
-        Kind::SlowDisk,
-        Kind::WriteFails,
-        Kind::DiskFull,
-        Kind::Damage,
-        Kind::Wipe,
-        Kind::OldDisk,
-        Kind::Stray,
-        Kind::SealOne,
-        Kind::SealAll,
-        Kind::Transfer,
-        Kind::BadTimeSource,
+    pub const ALL: [FaultKind; 27] = [
+        FaultKind::IsolateLeader,
+        FaultKind::IsolateMinority,
+        FaultKind::OneWayPartition,
+        FaultKind::ChainPartition,
+        FaultKind::RaftBlocked,
+        FaultKind::SlowLink,
+        FaultKind::LossyNetwork,
+        FaultKind::IsolateRegion,
+        FaultKind::SnapshotCuts,
+        FaultKind::SnapshotCrashes,
+        FaultKind::CrashOne,
+        FaultKind::CrashMajority,
+        FaultKind::CrashAll,
+        FaultKind::PauseProcess,
+        FaultKind::StarveProcess,
+        FaultKind::ClockJump,
+        FaultKind::SlowDisk,
+        FaultKind::WriteFails,
+        FaultKind::DiskFull,
+        FaultKind::CorruptDisk,
+        FaultKind::WipeDisk,
+        FaultKind::RollBackDisk,
+        FaultKind::CorruptMemory,
+        FaultKind::SealOne,
+        FaultKind::SealAll,
+        FaultKind::TransferLeader,
+        FaultKind::BadTimeSource,
     ];
 
     /// True if the fault loses a node permanently. At most a minority may be lost.
-    pub fn is_final(self) -> bool {
-        matches!(self, Kind::Damage | Kind::Wipe | Kind::OldDisk | Kind::Stray)
+    pub fn is_permanent(self) -> bool {
+        matches!(
+            self,
+            FaultKind::CorruptDisk | FaultKind::WipeDisk | FaultKind::RollBackDisk | FaultKind::CorruptMemory
+        )
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self:?}")
     }
@@ -112,35 +115,35 @@ impl fmt::Display for Kind {
 
 /// One scheduled fault.
 #[derive(Clone, Copy, Debug)]
-pub struct Fault {
+pub struct ScheduledFault {
     /// Its number in the plan. The number stays the same when other faults are skipped.
     pub number: usize,
     /// When it starts, measured from the start of the load.
     pub at: Duration,
     /// How long it lasts. Some kinds ignore this.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// Its kind.
-    pub kind: Kind,
+    pub kind: FaultKind,
 }
 
 /// How operators, custodians and the attacker behave.
 #[derive(Clone, Copy, Debug)]
-pub struct Manners {
+pub struct ActorOptions {
     /// One custodian in this many first submits an invalid, old or duplicate share. 0 means never.
     pub bad_share_once_in: u64,
     /// One custodian in this many walks away from a ceremony. 0 means never.
-    pub leaves_once_in: u64,
+    pub walk_away_once_in: u64,
     /// Whether two operators begin ceremonies at different nodes at once.
     pub two_operators: bool,
     /// Whether an attacker has stolen a node's certificate.
-    pub stranger: bool,
+    pub attacker: bool,
     /// The longest that an operator takes to notice a sealed node, in milliseconds.
-    pub attention_ms: u64,
+    pub reaction_ms_max: u64,
 }
 
 /// Everything that a seed decides.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct RunPlan {
     /// The seed.
     pub seed: u64,
     /// The number of initial nodes: 3 to 5. At least this many are voters at any time.
@@ -148,19 +151,19 @@ pub struct Plan {
     /// Whether every node has an HSM that can unseal it.
     pub hsms: bool,
     /// Whether unsealing may be set to require both custodians and an HSM.
-    pub both: bool,
+    pub may_require_both: bool,
     /// Whether open nodes unseal their peers.
-    pub by_peers: bool,
+    pub unseal_by_peers: bool,
     /// The number of nodes that join later. Each replaces a voter, unless the cluster grows.
     pub newcomers: u64,
     /// The number of nodes in a remote region. They join as learners, and have the highest ids.
-    pub far: u64,
+    pub remote_nodes: u64,
     /// The extra latency to the remote region, in microseconds.
-    pub far_us: u64,
+    pub remote_latency_us: u64,
     /// Whether newcomers may become additional voters. Voters may then be removed later without a replacement.
     pub grows: bool,
     /// After one crash in this many, the node restarts at a new address. 0 means never.
-    pub moves_once_in: u64,
+    pub address_change_once_in: u64,
     /// The number of shares.
     pub custodians: u8,
     /// The number of shares needed to unseal.
@@ -168,30 +171,30 @@ pub struct Plan {
     /// The number of client groups. The clients of a group share their keys.
     pub groups: u64,
     /// At most four.
-    pub group: u64,
+    pub clients_per_group: u64,
     /// Two to four.
-    pub keys: u64,
+    pub keys_per_group: u64,
     /// Longest pause between two calls of a client, in milliseconds.
     pub pause_ms: u64,
     /// The longest timeout of a client's call, in milliseconds.
-    pub patience_ms: u64,
+    pub client_timeout_ms_max: u64,
     /// One response in this many is lost on its way to the client. 0 means never.
     pub answer_lost_once_in: u64,
     /// Raft's timings, and the intervals of checkpoints and ticks.
-    pub timings: Timings,
+    pub timings: LedgerTimings,
     /// Longest that one step of a request waits for the cluster.
     pub request_wait: Duration,
     /// Whether audit records are synced before the response is sent.
     pub strict_audit: bool,
     /// The baseline rate of network faults: one frame in this many is lost. Delays and duplicates derive from it. 0
     /// means never.
-    pub weather_once_in: u64,
+    pub network_fault_once_in: u64,
     /// The highest baseline one-way latency, in microseconds.
-    pub hop_us_max: u64,
+    pub network_latency_us_max: u64,
     /// The highest baseline latency of a disk write, in microseconds.
-    pub disk_us_max: u64,
+    pub disk_latency_us_max: u64,
     /// Extra latency of every write and sync, in microseconds, even after faults end. 0 for most seeds.
-    pub sync_us: u64,
+    pub disk_extra_latency_us: u64,
     /// The bandwidth of each link, even after faults end. 0, as for most seeds, means unlimited.
     pub link_bytes_per_ms: u64,
     /// The highest clock drift, in parts per million.
@@ -199,201 +202,218 @@ pub struct Plan {
     /// Whether the initial nodes start at the first feature level, and upgrade when they restart.
     pub upgrade: bool,
     /// How operators, custodians and the attacker behave.
-    pub manners: Manners,
+    pub actors: ActorOptions,
     /// How long load and faults last.
     pub length: Duration,
     /// The faults, in order of time.
-    pub faults: Vec<Fault>,
+    pub faults: Vec<ScheduledFault>,
 }
 
 /// The default duration of load and faults. With initialization and the liveness phase, a run lasts over ten minutes.
-pub const LENGTH: Duration = Duration::from_secs(600);
+pub const DEFAULT_LENGTH: Duration = Duration::from_secs(600);
 
-impl Plan {
+impl RunPlan {
     /// Draws the plan for `seed`.
-    pub fn of(seed: u64) -> Plan {
-        let dice = Dice::of(seed, "plan");
-        let nodes = *dice.pick(&[3, 3, 3, 4, 5, 5]).expect("not empty");
-        let custodians = dice.roll(2..6) as u8;
-        let threshold = dice.roll(2..u64::from(custodians) + 1) as u8;
-        let mut plan = Plan {
+    pub fn from_seed(seed: u64) -> RunPlan {
+        let prng = Prng::new(seed, "plan");
+        let nodes = *prng.pick(&[3, 3, 3, 4, 5, 5]).expect("not empty");
+        let custodians = prng.in_range(2..6) as u8;
+        let threshold = prng.in_range(2..u64::from(custodians) + 1) as u8;
+        let mut plan = RunPlan {
             seed,
             nodes,
             custodians,
             threshold,
-            groups: dice.roll(1..3),
-            group: dice.roll(2..5),
-            keys: dice.roll(2..5),
-            pause_ms: dice.spread(600, 2_000),
-            patience_ms: dice.spread(2_000, 60_000),
-            answer_lost_once_in: *dice.pick(&[0, 20, 100]).expect("not empty"),
-            timings: kept(timings(&dice), &Dice::of(seed, "snapshots")),
-            request_wait: Duration::from_millis(dice.spread(2_000, 30_000)),
-            strict_audit: dice.once_in(3),
-            weather_once_in: *dice.pick(&[0, 0, 200, 50]).expect("not empty"),
-            hop_us_max: dice.spread(1_000, 40_000),
-            disk_us_max: dice.spread(500, 40_000),
-            sync_us: 0,
+            groups: prng.in_range(1..3),
+            clients_per_group: prng.in_range(2..5),
+            keys_per_group: prng.in_range(2..5),
+            pause_ms: prng.log_uniform(600, 2_000),
+            client_timeout_ms_max: prng.log_uniform(2_000, 60_000),
+            answer_lost_once_in: *prng.pick(&[0, 20, 100]).expect("not empty"),
+            timings: draw_log_retention(draw_timings(&prng), &Prng::new(seed, "snapshots")),
+            request_wait: Duration::from_millis(prng.log_uniform(2_000, 30_000)),
+            strict_audit: prng.once_in(3),
+            network_fault_once_in: *prng.pick(&[0, 0, 200, 50]).expect("not empty"),
+            network_latency_us_max: prng.log_uniform(1_000, 40_000),
+            disk_latency_us_max: prng.log_uniform(500, 40_000),
+            disk_extra_latency_us: 0,
             link_bytes_per_ms: 0,
-            drift_ppm_max: *dice.pick(&[0, 200, 20_000]).expect("not empty"),
-            upgrade: Dice::of(seed, "upgrade").once_in(3),
-            manners: manners(&dice),
-            length: LENGTH,
+            drift_ppm_max: *prng.pick(&[0, 200, 20_000]).expect("not empty"),
+            upgrade: Prng::new(seed, "upgrade").once_in(3),
+            actors: draw_actor_options(&prng),
+            length: DEFAULT_LENGTH,
             faults: Vec::new(),
-            hsms: Dice::of(seed, "HSMs").once_in(3),
-            both: false,
-            by_peers: Dice::of(seed, "opened by peers").once_in(3),
-            newcomers: Dice::of(seed, "newcomers").roll(0..4).saturating_sub(1),
-            far: 0,
-            far_us: 0,
-            grows: Dice::of(seed, "growth").once_in(2),
-            moves_once_in: *Dice::of(seed, "moves").pick(&[0, 0, 1, 4]).expect("not empty"),
+            hsms: Prng::new(seed, "HSMs").once_in(3),
+            may_require_both: false,
+            unseal_by_peers: Prng::new(seed, "opened by peers").once_in(3),
+            newcomers: Prng::new(seed, "newcomers").in_range(0..4).saturating_sub(1),
+            remote_nodes: 0,
+            remote_latency_us: 0,
+            grows: Prng::new(seed, "growth").once_in(2),
+            address_change_once_in: *Prng::new(seed, "moves").pick(&[0, 0, 1, 4]).expect("not empty"),
         };
         // A newcomer's HSM has no slot, and the newcomer could be the only survivor.
-        plan.both = plan.hsms && plan.newcomers == 0 && Dice::of(seed, "custodians and HSMs").once_in(2);
-        plan.draw_hosts(&Dice::of(seed, "slow disks"), &Dice::of(seed, "thin links"));
-        let region = Dice::of(seed, "far nodes");
-        plan.draw_far(&region);
-        plan.faults = plan.draw_faults(&Dice::of(seed, "faults"));
-        let (blows, muted) = (Dice::of(seed, "snapshot blows"), Dice::of(seed, "raft muted"));
-        plan.draw_late(Kind::SnapshotBlows, if blows.once_in(2) { blows.roll(1..5) } else { 0 }, 60_000, &blows);
-        plan.draw_late(Kind::RaftMuted, muted.roll(0..4), 20_000, &muted);
-        let clocks = Dice::of(seed, "time source");
-        plan.draw_late(Kind::BadTimeSource, u64::from(clocks.once_in(3)), 90_000, &clocks);
-        plan.draw_late(Kind::FarCut, if plan.far > 0 { region.roll(0..4) } else { 0 }, 120_000, &region);
+        plan.may_require_both = plan.hsms && plan.newcomers == 0 && Prng::new(seed, "custodians and HSMs").once_in(2);
+        plan.draw_slow_hardware(&Prng::new(seed, "slow disks"), &Prng::new(seed, "thin links"));
+        let region = Prng::new(seed, "far nodes");
+        plan.draw_remote_region(&region);
+        plan.faults = plan.draw_faults(&Prng::new(seed, "faults"));
+        let (crashes, blocked) = (Prng::new(seed, "snapshot blows"), Prng::new(seed, "raft muted"));
+        plan.draw_extra_faults(
+            FaultKind::SnapshotCrashes,
+            if crashes.once_in(2) { crashes.in_range(1..5) } else { 0 },
+            60_000,
+            &crashes,
+        );
+        plan.draw_extra_faults(FaultKind::RaftBlocked, blocked.in_range(0..4), 20_000, &blocked);
+        let clocks = Prng::new(seed, "time source");
+        plan.draw_extra_faults(FaultKind::BadTimeSource, u64::from(clocks.once_in(3)), 90_000, &clocks);
+        plan.draw_extra_faults(
+            FaultKind::IsolateRegion,
+            if plan.remote_nodes > 0 { region.in_range(0..4) } else { 0 },
+            120_000,
+            &region,
+        );
         plan
     }
 
     /// Gives a third of all clusters slow disks, and a third low bandwidth. Unlike faults, these last for the whole
     /// run.
-    fn draw_hosts(&mut self, disks: &Dice, links: &Dice) {
+    fn draw_slow_hardware(&mut self, disks: &Prng, links: &Prng) {
         if disks.once_in(3) {
-            self.sync_us = disks.spread(2_000, self.timings.heartbeat_ms * 400);
+            self.disk_extra_latency_us = disks.log_uniform(2_000, self.timings.heartbeat_ms * 400);
         }
         if links.once_in(3) {
-            self.link_bytes_per_ms = links.spread(1_000, 50_000);
+            self.link_bytes_per_ms = links.log_uniform(1_000, 50_000);
         }
     }
 
     /// Gives a third of all clusters a remote region.
-    fn draw_far(&mut self, dice: &Dice) {
+    fn draw_remote_region(&mut self, prng: &Prng) {
         // The HSMs of remote nodes have no slots.
-        if dice.once_in(3) && !self.both {
-            (self.far, self.far_us) = (dice.roll(1..4), dice.spread(20_000, 150_000));
+        if prng.once_in(3) && !self.may_require_both {
+            (self.remote_nodes, self.remote_latency_us) = (prng.in_range(1..4), prng.log_uniform(20_000, 150_000));
             // Each snapshot chunk takes a round trip.
             self.timings.snapshot_chunk_bytes = self.timings.snapshot_chunk_bytes.max(4_000);
         }
     }
 
     /// The highest node id in the plan.
-    pub fn last_node(&self) -> u64 {
-        self.nodes + self.newcomers + self.far
+    pub fn last_node_id(&self) -> u64 {
+        self.nodes + self.newcomers + self.remote_nodes
     }
 
     /// The same cluster without any random faults. `hsms` says whether every node has an HSM.
-    pub fn in_fair_weather(self, hsms: bool) -> Plan {
-        let manners = Manners {
+    pub fn without_faults(self, hsms: bool) -> RunPlan {
+        let actors = ActorOptions {
             bad_share_once_in: 0,
-            leaves_once_in: 0,
+            walk_away_once_in: 0,
             two_operators: false,
-            stranger: false,
-            attention_ms: 500,
+            attacker: false,
+            reaction_ms_max: 500,
         };
-        Plan {
+        RunPlan {
             hsms,
-            both: false,
-            by_peers: false,
+            may_require_both: false,
+            unseal_by_peers: false,
             newcomers: 0,
-            far: 0,
-            moves_once_in: 0,
+            remote_nodes: 0,
+            address_change_once_in: 0,
             pause_ms: 200,
             answer_lost_once_in: 0,
-            weather_once_in: 0,
+            network_fault_once_in: 0,
             upgrade: false,
-            sync_us: 0,
+            disk_extra_latency_us: 0,
             link_bytes_per_ms: 0,
-            manners,
+            actors,
             faults: Vec::new(),
             ..self
         }
     }
 
-    fn draw_faults(&self, dice: &Dice) -> Vec<Fault> {
-        let late =
-            |kind: &Kind| matches!(kind, Kind::SnapshotBlows | Kind::RaftMuted | Kind::FarCut | Kind::BadTimeSource);
-        let drawn = Kind::ALL.into_iter().filter(|kind| !late(kind));
-        let mut on: Vec<Kind> = drawn.filter(|_| dice.roll(0..5) < 3).collect();
+    fn draw_faults(&self, prng: &Prng) -> Vec<ScheduledFault> {
+        let is_drawn_separately = |kind: &FaultKind| {
+            matches!(
+                kind,
+                FaultKind::SnapshotCrashes
+                    | FaultKind::RaftBlocked
+                    | FaultKind::IsolateRegion
+                    | FaultKind::BadTimeSource
+            )
+        };
+        let drawn = FaultKind::ALL.into_iter().filter(|kind| !is_drawn_separately(kind));
+        let mut enabled: Vec<FaultKind> = drawn.filter(|_| prng.in_range(0..5) < 3).collect();
         // Permanent faults are enabled less often, because each leaves fewer nodes for other faults.
-        on.retain(|kind| !kind.is_final() || dice.once_in(3));
-        if on.is_empty() {
-            on.push(Kind::CrashOne);
+        enabled.retain(|kind| !kind.is_permanent() || prng.once_in(3));
+        if enabled.is_empty() {
+            enabled.push(FaultKind::CrashOne);
         }
-        let gap_ms = dice.spread(6_000, 40_000);
+        let gap_ms = prng.log_uniform(6_000, 40_000);
         let (mut at, mut faults) = (5_000, Vec::new());
         let last = self.length.as_millis() as u64 - 10_000;
         while at < last {
-            let kind = *dice.pick(&on).expect("at least one");
+            let kind = *prng.pick(&enabled).expect("at least one");
             // The cluster must have dealt with a lost disk before the faults end.
-            let kind = if kind.is_final() && at + 60_000 > last { Kind::CrashOne } else { kind };
-            let lasts = Duration::from_millis(dice.spread(200, 70_000));
-            faults.push(Fault { number: faults.len(), at: Duration::from_millis(at), lasts, kind });
-            at += dice.roll(gap_ms / 2..gap_ms * 2);
+            let kind = if kind.is_permanent() && at + 60_000 > last { FaultKind::CrashOne } else { kind };
+            let duration = Duration::from_millis(prng.log_uniform(200, 70_000));
+            faults.push(ScheduledFault { number: faults.len(), at: Duration::from_millis(at), duration, kind });
+            at += prng.in_range(gap_ms / 2..gap_ms * 2);
         }
         faults
     }
 
     /// Adds `count` faults of one kind. They use their own generator, so the seed's other faults do not change.
-    fn draw_late(&mut self, kind: Kind, count: u64, longest_ms: u64, dice: &Dice) {
+    fn draw_extra_faults(&mut self, kind: FaultKind, count: u64, longest_ms: u64, prng: &Prng) {
         let last = self.length.as_millis() as u64 - 60_000;
         for _ in 0..count {
-            let (at, lasts) = (dice.roll(5_000..last), dice.spread(2_000, longest_ms));
-            let (at, lasts) = (Duration::from_millis(at), Duration::from_millis(lasts));
-            self.faults.push(Fault { number: self.faults.len(), at, lasts, kind });
+            let (at, duration) = (prng.in_range(5_000..last), prng.log_uniform(2_000, longest_ms));
+            let (at, duration) = (Duration::from_millis(at), Duration::from_millis(duration));
+            self.faults.push(ScheduledFault { number: self.faults.len(), at, duration, kind });
         }
         self.faults.sort_by_key(|fault| fault.at);
     }
 
     /// How many voters may be lost permanently.
-    pub fn may_lose(&self) -> u64 {
+    pub fn lost_voters_max(&self) -> u64 {
         (self.nodes - 1) / 2
     }
 }
 
-fn timings(dice: &Dice) -> Timings {
-    let heartbeat_ms = dice.spread(80, 400);
-    let election_min_ms = heartbeat_ms * dice.roll(3..6);
+fn draw_timings(prng: &Prng) -> LedgerTimings {
+    let heartbeat_ms = prng.log_uniform(80, 400);
+    let election_min_ms = heartbeat_ms * prng.in_range(3..6);
     // Half of all clusters purge their log so early that a node that was down needs a snapshot.
-    let (snapshots, kept) = if dice.once_in(2) { (40, 8) } else { (1_000, 200) };
-    Timings {
+    let (snapshots, kept) = if prng.once_in(2) { (40, 8) } else { (1_000, 200) };
+    LedgerTimings {
         heartbeat_ms,
         election_min_ms,
         election_max_ms: election_min_ms * 2,
-        snapshot_entries: dice.spread(8, snapshots),
-        log_entries_kept: dice.spread(1, kept),
-        checkpoint_entries: dice.spread(10, 300),
-        tick_ms: dice.spread(2_000, 60_000),
-        ..Timings::default()
+        snapshot_entries: prng.log_uniform(8, snapshots),
+        log_entries_kept: prng.log_uniform(1, kept),
+        checkpoint_entries: prng.log_uniform(10, 300),
+        tick_ms: prng.log_uniform(2_000, 60_000),
+        ..LedgerTimings::default()
     }
 }
 
 /// Draws how much log is kept for lagging followers, in entries and in bytes, and the size of snapshot chunks.
-fn kept(timings: Timings, dice: &Dice) -> Timings {
-    let bytes = if dice.once_in(2) { dice.spread(4 << 10, 4 << 20) } else { 64 << 20 };
-    Timings {
+fn draw_log_retention(timings: LedgerTimings, prng: &Prng) -> LedgerTimings {
+    let bytes = if prng.once_in(2) { prng.log_uniform(4 << 10, 4 << 20) } else { 64 << 20 };
+    LedgerTimings {
         log_bytes_kept: bytes,
-        log_entries_max: timings.log_entries_kept + dice.spread(1, 2_000),
-        log_bytes_max: bytes * dice.roll(1..8),
-        snapshot_chunk_bytes: dice.spread(300, 60_000) as usize,
+        log_entries_max: timings.log_entries_kept + prng.log_uniform(1, 2_000),
+        log_bytes_max: bytes * prng.in_range(1..8),
+        snapshot_chunk_bytes: prng.log_uniform(300, 60_000) as usize,
         ..timings
     }
 }
 
-fn manners(dice: &Dice) -> Manners {
-    Manners {
-        bad_share_once_in: *dice.pick(&[0, 3, 8]).expect("not empty"),
-        leaves_once_in: *dice.pick(&[0, 4, 12]).expect("not empty"),
-        two_operators: dice.once_in(2),
-        stranger: dice.roll(0..4) > 0,
-        attention_ms: dice.spread(500, 12_000),
+fn draw_actor_options(prng: &Prng) -> ActorOptions {
+    ActorOptions {
+        bad_share_once_in: *prng.pick(&[0, 3, 8]).expect("not empty"),
+        walk_away_once_in: *prng.pick(&[0, 4, 12]).expect("not empty"),
+        two_operators: prng.once_in(2),
+        attacker: prng.in_range(0..4) > 0,
+        reaction_ms_max: prng.log_uniform(500, 12_000),
     }
 }

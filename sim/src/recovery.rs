@@ -4,306 +4,337 @@
 //!
 //! In the split-brain scenario, custodians recover two nodes separately. When the two meet, both must stop.
 
-use crate::api::{Errand, LOOK};
-use crate::dice::Dice;
+use crate::api::{ApiCall, POLL_INTERVAL};
+use crate::cluster::{LOST_WITH_QUORUM, LOST_WITHOUT_CONTACT, SimProcess};
 use crate::invariants::Invariant;
-use crate::scene::Scene;
-use crate::sharing::{Sharing, name_of};
-use crate::test_cluster::{ASTRAY, Life, WITH_OTHERS};
-use claviger_core::custody::recovery_grant::SignedRecoveryGrant;
+use crate::prng::Prng;
+use crate::share_set::{DealtShareSet, share_set_id};
+use crate::simulation::Simulation;
+use claviger_core::custody::mandate::SignedMandate;
 use claviger_core::error::Error;
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{NodeId, Signature};
 use claviger_core::policy::Operation;
-use claviger_core::snapshot::LogPlace;
-use claviger_server::unsealer::{Recovery, RecoveryConsentRequest, RecoveryRequest};
+use claviger_core::snapshot::SnapshotLogId;
+use claviger_server::unsealer::{RecoveryConsentRequest, RecoveryRequest, RecoveryStatus};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a survivor may take to start the next generation.
-const BEGINS_WITHIN: Duration = Duration::from_secs(600);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long to wait for a partitioned node to fall behind.
-const MISSES_WITHIN: Duration = Duration::from_secs(60);
+const LAG_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most nodes that survive beside the one that recovers.
-const STAY_MAX: usize = 2;
+const OTHER_SURVIVORS_MAX: usize = 2;
 /// How long a node may take to learn of the new generation, or of a rival one.
-const HEARD_WITHIN: Duration = Duration::from_secs(120);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// In a third of all runs, loses the quorum and recovers from an up-to-date survivor. Returns true if it did.
-pub async fn one_goes_on_alone(scene: &Arc<Scene>) -> bool {
-    let dice = scene.dice("heir");
-    let cluster = &scene.cluster;
-    let Some(survivor) = dice.pick(&cluster.sound()).copied().filter(|_| dice.once_in(3)) else { return false };
-    let Some(before) = cluster.generation(survivor) else { return false };
-    let left = who_is_left(scene, survivor);
-    if let Some(last) = left.last() {
-        misses_something(scene, survivor, *last).await;
+pub async fn maybe_recover_from_quorum_loss(sim: &Arc<Simulation>) -> bool {
+    let prng = sim.prng("heir");
+    let cluster = &sim.cluster;
+    let Some(survivor) = prng.pick(&cluster.healthy_voters()).copied().filter(|_| prng.once_in(3)) else {
+        return false;
+    };
+    let Some(old_generation) = cluster.generation(survivor) else { return false };
+    let other_survivors = pick_other_survivors(sim, survivor);
+    if let Some(last) = other_survivors.last() {
+        make_node_lag(sim, survivor, *last).await;
     }
-    scene.trace.tell(0, &format!("node {survivor} survives, together with {left:?}"));
-    for id in cluster.all().into_iter().filter(|id| *id != survivor && !left.contains(id)) {
+    sim.trace.log_event(0, &format!("node {survivor} survives, together with {other_survivors:?}"));
+    for id in cluster.node_ids().into_iter().filter(|id| *id != survivor && !other_survivors.contains(id)) {
         // A node that was down when the survivor joined knows only lost nodes, so it can never learn of the recovery. A
         // node that never joined has no cluster to be removed from.
-        let knows = cluster.life(id).is_some_and(|life| {
-            let ledger = life.node.ledger();
+        let knows = cluster.process(id).is_some_and(|process| {
+            let ledger = process.node.ledger();
             ledger.lineage().is_some() && ledger.address(survivor).is_some()
         });
         cluster.crash(id).await;
-        cluster.lose(id, if knows { WITH_OTHERS } else { ASTRAY });
+        cluster.mark_lost(id, if knows { LOST_WITH_QUORUM } else { LOST_WITHOUT_CONTACT });
     }
-    if !left.is_empty() {
-        cluster.hub.mend();
+    if !other_survivors.is_empty() {
+        cluster.network.heal_partitions();
     }
-    let (survivor, stay) = longest_first(scene, survivor, left);
+    let (survivor, stay) = choose_recovering_node(sim, survivor, other_survivors);
     for shorter in &stay {
         let others = stay.iter().copied().chain([survivor]).filter(|id| id != shorter).collect();
-        refuses_one_with_more(scene, *shorter, survivor, others).await;
+        check_shorter_log_cannot_recover(sim, *shorter, survivor, others).await;
     }
     // The other survivors are learners from now on, and are never promoted again.
-    cluster.seat(survivor, true);
+    cluster.set_voter(survivor, true);
     for node in &stay {
-        cluster.seat(*node, false);
-        cluster.follows(*node);
+        cluster.set_voter(*node, false);
+        cluster.mark_learner(*node);
     }
-    begins(scene, survivor, stay, before, &dice).await;
+    recover_with_members(sim, survivor, stay, old_generation, &prng).await;
     true
 }
 
 /// In half of all cases, picks further survivors: learners, and too few voters for a quorum. Picks none if the
 /// cluster's feature level does not let them stay.
-fn who_is_left(scene: &Scene, survivor: NodeId) -> Vec<NodeId> {
-    let (dice, cluster) = (scene.dice("who is left"), &scene.cluster);
-    let Some(life) = cluster.life(survivor).filter(|_| dice.once_in(2)) else { return Vec::new() };
-    let view = life.node.ledger().view();
-    let Some(roster) = view.roster().filter(|_| FeatureLevel::of(&view) >= FeatureLevel::MANDATE_WITH_OTHERS) else {
+fn pick_other_survivors(sim: &Simulation, survivor: NodeId) -> Vec<NodeId> {
+    let (prng, cluster) = (sim.prng("who is left"), &sim.cluster);
+    let Some(process) = cluster.process(survivor).filter(|_| prng.once_in(2)) else { return Vec::new() };
+    let view = process.node.ledger().view();
+    let Some(member_list) =
+        view.member_list().filter(|_| FeatureLevel::from_view(&view) >= FeatureLevel::MANDATE_WITH_OTHERS)
+    else {
         return Vec::new();
     };
-    let present = roster.present();
-    let there = |id: &NodeId| *id != survivor && present.contains(id) && cluster.life(*id).is_some();
-    let mut others: Vec<NodeId> = cluster.followers().into_iter().filter(there).collect();
-    dice.shuffle(&mut others);
-    let voters = roster.voters();
+    let present = member_list.active_nodes();
+    let is_candidate = |id: &NodeId| *id != survivor && present.contains(id) && cluster.process(*id).is_some();
+    let mut others: Vec<NodeId> = cluster.healthy_members().into_iter().filter(is_candidate).collect();
+    prng.shuffle(&mut others);
+    let voters = member_list.voters();
     // The survivor votes, too.
     let mut votes_left = (voters.len() / 2).saturating_sub(1);
     others.retain(|id| {
-        let may = !voters.contains(id) || votes_left > 0;
-        votes_left -= usize::from(may && voters.contains(id));
-        may
+        let may_stay = !voters.contains(id) || votes_left > 0;
+        votes_left -= usize::from(may_stay && voters.contains(id));
+        may_stay
     });
-    others.truncate(STAY_MAX);
+    others.truncate(OTHER_SURVIVORS_MAX);
     others
 }
 
 /// Partitions `lagging` until its log is shorter than the survivor's.
-async fn misses_something(scene: &Scene, survivor: NodeId, last: NodeId) {
-    let (cluster, since) = (&scene.cluster, scene.trace.elapsed());
-    for id in cluster.all() {
-        cluster.hub.cut(id, last);
-        cluster.hub.cut(last, id);
+async fn make_node_lag(sim: &Simulation, survivor: NodeId, lagging: NodeId) {
+    let (cluster, since) = (&sim.cluster, sim.trace.elapsed());
+    for id in cluster.node_ids() {
+        cluster.network.cut_link(id, lagging);
+        cluster.network.cut_link(lagging, id);
     }
-    while log_end(scene, survivor) <= log_end(scene, last) && scene.trace.elapsed() - since < MISSES_WITHIN {
-        tokio::time::sleep(LOOK).await;
+    while log_end(sim, survivor) <= log_end(sim, lagging) && sim.trace.elapsed() - since < LAG_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Splits the survivors into the one with the longest log, which recovers, and the rest. A leader wins a tie, because
 /// no other node may recover while it still leads.
-fn longest_first(scene: &Scene, survivor: NodeId, left: Vec<NodeId>) -> (NodeId, BTreeSet<NodeId>) {
-    let mut all: BTreeSet<NodeId> = left.into_iter().chain([survivor]).collect();
-    let leads = |id: NodeId| scene.cluster.life(id).is_some_and(|life| life.node.ledger().status().leader == Some(id));
-    let rank = |id: &NodeId| (log_end(scene, *id), leads(*id), *id == survivor);
+fn choose_recovering_node(
+    sim: &Simulation,
+    survivor: NodeId,
+    other_survivors: Vec<NodeId>,
+) -> (NodeId, BTreeSet<NodeId>) {
+    let mut all: BTreeSet<NodeId> = other_survivors.into_iter().chain([survivor]).collect();
+    let leads =
+        |id: NodeId| sim.cluster.process(id).is_some_and(|process| process.node.ledger().status().leader == Some(id));
+    let rank = |id: &NodeId| (log_end(sim, *id), leads(*id), *id == survivor);
     let longest = all.iter().copied().max_by_key(rank).unwrap_or(survivor);
     all.remove(&longest);
     (longest, all)
 }
 
-fn log_end(scene: &Scene, id: NodeId) -> Option<LogPlace> {
-    scene.cluster.life(id)?.node.ledger().log_end()
+fn log_end(sim: &Simulation, id: NodeId) -> Option<SnapshotLogId> {
+    sim.cluster.process(id)?.node.ledger().log_end()
 }
 
 /// Checks that a node refuses to recover together with one that has a longer log, whose extra entries would be lost.
-async fn refuses_one_with_more(scene: &Arc<Scene>, shorter: NodeId, longer: NodeId, stay: BTreeSet<NodeId>) {
-    if log_end(scene, shorter) >= log_end(scene, longer) {
+async fn check_shorter_log_cannot_recover(
+    sim: &Arc<Simulation>,
+    shorter: NodeId,
+    longer: NodeId,
+    stay: BTreeSet<NodeId>,
+) {
+    if log_end(sim, shorter) >= log_end(sim, longer) {
         return;
     }
-    let dice = scene.dice("the shorter log");
-    let errand = Errand::of_root(scene, Operation::BeginRecovery, &dice);
-    let req = RecoveryRequest { stay, ..RecoveryRequest::default() };
-    let begun =
-        errand.run(shorter, |life, ctx| Box::pin(async move { life.node.unsealer().begin_recovery(ctx, req).await }));
+    let prng = sim.prng("the shorter log");
+    let call = ApiCall::as_root(sim, Operation::BeginRecovery, &prng);
+    let request = RecoveryRequest { stay, ..RecoveryRequest::default() };
+    let begun = call.run(shorter, |process, ctx| {
+        Box::pin(async move { process.node.unsealer().begin_recovery(ctx, request).await })
+    });
     let begun = matches!(begun.await.answer, Some(Ok(_)));
     // An entry from the lost leader may still have been in flight, and made the logs equal.
-    let is_shorter = log_end(scene, shorter) < log_end(scene, longer);
-    scene.board.expect(Invariant::MemberList, !(begun && is_shorter), || {
+    let is_shorter = log_end(sim, shorter) < log_end(sim, longer);
+    sim.violations.check(Invariant::MemberList, !(begun && is_shorter), || {
         format!("node {shorter} starts a recovery with node {longer}, which has a longer log")
     });
 }
 
 /// Restarts a lost node on its old disk, and checks that it learns that it was removed.
-pub async fn another_comes_back(scene: &Arc<Scene>) {
-    let (dice, cluster) = (scene.dice("revenant"), &scene.cluster);
-    let Some(back) = dice.pick(&cluster.may_come_back()).copied() else { return };
-    scene.trace.tell(back.0, "returns after the recovery");
-    cluster.comes_back(back);
-    let since = scene.trace.elapsed();
-    while cluster.is_back(back) && scene.trace.elapsed() - since < HEARD_WITHIN {
-        tokio::time::sleep(LOOK).await;
+pub async fn restart_lost_node(sim: &Arc<Simulation>) {
+    let (prng, cluster) = (sim.prng("revenant"), &sim.cluster);
+    let Some(returning) = prng.pick(&cluster.restartable_lost_nodes()).copied() else { return };
+    sim.trace.log_event(returning.0, "returns after the recovery");
+    cluster.revive_lost_node(returning);
+    let since = sim.trace.elapsed();
+    while cluster.is_unaware_of_removal(returning) && sim.trace.elapsed() - since < DISCOVERY_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    scene.board.expect(Invariant::MemberList, !cluster.is_back(back), || {
-        format!("node {back} does not learn that it was removed")
+    sim.violations.check(Invariant::MemberList, !cluster.is_unaware_of_removal(returning), || {
+        format!("node {returning} does not learn that it was removed")
     });
 }
 
 /// In a third of all cases, recovers two partitioned nodes separately, and checks that both stop when the partition
 /// heals.
-pub async fn two_go_on_alone(scene: &Arc<Scene>) {
-    let (dice, cluster) = (scene.dice("two heirs"), &scene.cluster);
-    let mut alive = cluster.sound();
-    dice.shuffle(&mut alive);
-    let (&[one, other, ..], true) = (&alive[..], dice.once_in(3)) else { return };
-    let Some(before) = cluster.generation(one).filter(|before| cluster.generation(other) == Some(*before)) else {
+pub async fn maybe_recover_split_brain(sim: &Arc<Simulation>) {
+    let (prng, cluster) = (sim.prng("two heirs"), &sim.cluster);
+    let mut alive = cluster.healthy_voters();
+    prng.shuffle(&mut alive);
+    let (&[one, other, ..], true) = (&alive[..], prng.once_in(3)) else { return };
+    let Some(old_generation) =
+        cluster.generation(one).filter(|old_generation| cluster.generation(other) == Some(*old_generation))
+    else {
         return;
     };
-    scene.trace.tell(0, &format!("nodes {one} and {other} are each recovered as the only survivor"));
-    for id in cluster.all().into_iter().filter(|id| ![one, other].contains(id)) {
-        cluster.is_gone(id).await;
+    sim.trace.log_event(0, &format!("nodes {one} and {other} are each recovered as the only survivor"));
+    for id in cluster.node_ids().into_iter().filter(|id| ![one, other].contains(id)) {
+        cluster.destroy_node(id).await;
     }
-    cluster.hub.cut(one, other);
-    cluster.hub.cut(other, one);
-    tokio::join!(begins_alone(scene, one, before, &dice), begins_alone(scene, other, before, &dice));
-    cluster.meet([one, other]);
-    cluster.hub.mend();
-    let (since, met) = (scene.trace.elapsed(), || cluster.has_met(one) && cluster.has_met(other));
-    while !met() && scene.trace.elapsed() - since < HEARD_WITHIN {
-        tokio::time::sleep(LOOK).await;
+    cluster.network.cut_link(one, other);
+    cluster.network.cut_link(other, one);
+    tokio::join!(recover_alone(sim, one, old_generation, &prng), recover_alone(sim, other, old_generation, &prng));
+    cluster.expect_split_brain([one, other]);
+    cluster.network.heal_partitions();
+    let (since, met) = (sim.trace.elapsed(), || cluster.is_marked_lost(one) && cluster.is_marked_lost(other));
+    while !met() && sim.trace.elapsed() - since < DISCOVERY_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    scene.board.expect(Invariant::MemberList, met(), || {
+    sim.violations.check(Invariant::MemberList, met(), || {
         format!("nodes {one} and {other} do not both stop after a split-brain recovery")
     });
 }
 
-async fn begins_alone(scene: &Arc<Scene>, survivor: NodeId, before: u64, dice: &Dice) {
-    begins(scene, survivor, BTreeSet::new(), before, dice).await;
+async fn recover_alone(sim: &Arc<Simulation>, survivor: NodeId, old_generation: u64, prng: &Prng) {
+    recover_with_members(sim, survivor, BTreeSet::new(), old_generation, prng).await;
 }
 
-async fn begins(scene: &Arc<Scene>, survivor: NodeId, stay: BTreeSet<NodeId>, before: u64, dice: &Dice) {
-    let (cluster, since) = (&scene.cluster, scene.trace.elapsed());
-    cluster.inherits(survivor);
+async fn recover_with_members(
+    sim: &Arc<Simulation>,
+    survivor: NodeId,
+    stay: BTreeSet<NodeId>,
+    old_generation: u64,
+    prng: &Prng,
+) {
+    let (cluster, since) = (&sim.cluster, sim.trace.elapsed());
+    cluster.expect_recovery_exit(survivor);
     // The node restarts during the recovery, and has no generation while it is down.
-    while cluster.generation(survivor).is_none_or(|now| now == before) && scene.trace.elapsed() - since < BEGINS_WITHIN
+    while cluster.generation(survivor).is_none_or(|now| now == old_generation)
+        && sim.trace.elapsed() - since < RECOVERY_TIMEOUT
     {
-        Asking { stay: stay.clone(), ..Asking::of(scene, survivor, dice) }.goes_on().await;
-        tokio::time::sleep(LOOK).await;
+        MandateCeremony { stay: stay.clone(), ..MandateCeremony::new(sim, survivor, prng) }.try_collect_mandate().await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let begun = cluster.generation(survivor) == Some(before + 1);
-    scene.board.expect(Invariant::Liveness, begun, || {
-        format!("node {survivor} does not start a new generation with {stay:?}")
-    });
+    let begun = cluster.generation(survivor) == Some(old_generation + 1);
+    sim.violations
+        .check(Invariant::Liveness, begun, || format!("node {survivor} does not start a new generation with {stay:?}"));
 }
 
 /// The operator and the custodians who give a survivor its mandate.
-pub struct Asking<'a> {
-    scene: &'a Arc<Scene>,
+pub struct MandateCeremony<'a> {
+    sim: &'a Arc<Simulation>,
     survivor: NodeId,
     /// The members that stay with the survivor.
     stay: BTreeSet<NodeId>,
-    dice: &'a Dice,
+    prng: &'a Prng,
 }
 
-impl<'a> Asking<'a> {
+impl<'a> MandateCeremony<'a> {
     /// A ceremony for `survivor` alone.
-    pub fn of(scene: &'a Arc<Scene>, survivor: NodeId, dice: &'a Dice) -> Self {
-        Asking { scene, survivor, stay: BTreeSet::new(), dice }
+    pub fn new(sim: &'a Arc<Simulation>, survivor: NodeId, prng: &'a Prng) -> Self {
+        MandateCeremony { sim, survivor, stay: BTreeSet::new(), prng }
     }
 
     /// Makes one attempt to collect the mandate. It collects nothing if the node is down or already has one.
-    pub async fn goes_on(&self) {
-        let Some(life) = self.life() else { return };
-        if let Some(mandate) = life.node.ledger().recovery_grant() {
-            return self.is_of_enough(&mandate);
+    pub async fn try_collect_mandate(&self) {
+        let Some(process) = self.survivor_process() else { return };
+        if let Some(mandate) = process.node.ledger().pending_mandate() {
+            return self.check_stored_mandate(&mandate);
         }
-        drop(life);
-        let errand = Errand::of_root(self.scene, Operation::BeginRecovery, self.dice);
-        let req = RecoveryRequest { stay: self.stay.clone(), ..RecoveryRequest::default() };
-        let begun = errand.run(self.survivor, |life, ctx| {
-            Box::pin(async move { life.node.unsealer().begin_recovery(ctx, req).await })
+        drop(process);
+        let call = ApiCall::as_root(self.sim, Operation::BeginRecovery, self.prng);
+        let request = RecoveryRequest { stay: self.stay.clone(), ..RecoveryRequest::default() };
+        let begun = call.run(self.survivor, |process, ctx| {
+            Box::pin(async move { process.node.unsealer().begin_recovery(ctx, request).await })
         });
         let Some(Ok(mut recovery)) = begun.await.answer else { return };
-        let sharing = self.sharing(&recovery);
-        let mut order = sharing.holders.clone();
-        self.dice.shuffle(&mut order);
+        let share_set = self.current_share_set(&recovery);
+        let mut order = share_set.holders.clone();
+        self.prng.shuffle(&mut order);
         for holder in order {
-            if self.dice.once_in(8) {
-                return self.scene.cluster.crash(self.survivor).await;
+            if self.prng.once_in(8) {
+                return self.sim.cluster.crash(self.survivor).await;
             }
-            if self.dice.once_in(4) {
-                self.lies(holder, &recovery).await;
+            if self.prng.once_in(4) {
+                self.submit_invalid_consent(holder, &recovery).await;
             }
-            match self.consents(holder, self.ask(holder, &recovery)).await {
-                Some(Ok(further)) => recovery = further,
+            match self.submit_consent(holder, self.build_consent(holder, &recovery)).await {
+                Some(Ok(updated)) => recovery = updated,
                 Some(Err(_)) => continue,
                 None => return,
             }
-            self.is_enough(&recovery);
-            if recovery.given {
+            self.check_given_at_threshold(&recovery);
+            if recovery.is_complete {
                 return;
             }
         }
     }
 
-    fn life(&self) -> Option<Life> {
-        self.scene.cluster.life(self.survivor)
+    fn survivor_process(&self) -> Option<SimProcess> {
+        self.sim.cluster.process(self.survivor)
     }
 
     /// The share set that the node's config chain names.
-    fn sharing(&self, recovery: &Recovery) -> Arc<Sharing> {
-        self.scene.sharing(&recovery.proof.links.last().expect("an initialized cluster").header.custodians)
+    fn current_share_set(&self, recovery: &RecoveryStatus) -> Arc<DealtShareSet> {
+        self.sim.share_set(&recovery.proof.configs.last().expect("an initialized cluster").config.custodians)
     }
 
-    fn ask(&self, holder: usize, recovery: &Recovery) -> RecoveryConsentRequest {
-        let share = self.sharing(recovery).share(holder).expect("only holders are asked");
+    fn build_consent(&self, holder: usize, recovery: &RecoveryStatus) -> RecoveryConsentRequest {
+        let share = self.current_share_set(recovery).share(holder).expect("only holders are asked");
         let mandate = recovery.gathering.mandate().digest();
-        RecoveryConsentRequest { mandate, consent: self.scene.custodians[holder].agree(&mandate, &share) }
+        RecoveryConsentRequest { mandate, consent: self.sim.custodians[holder].sign_consent(&mandate, &share) }
     }
 
-    async fn consents(&self, holder: usize, req: RecoveryConsentRequest) -> Option<Result<Recovery, Error>> {
-        let errand = Errand {
-            guest: &self.scene.custodians[holder].guest,
-            ..Errand::of_root(self.scene, Operation::ConsentToRecovery, self.dice)
+    async fn submit_consent(
+        &self,
+        holder: usize,
+        request: RecoveryConsentRequest,
+    ) -> Option<Result<RecoveryStatus, Error>> {
+        let call = ApiCall {
+            principal: &self.sim.custodians[holder].principal,
+            ..ApiCall::as_root(self.sim, Operation::ConsentToRecovery, self.prng)
         };
-        let given = errand.run(self.survivor, |life, ctx| {
-            Box::pin(async move { life.node.unsealer().consent_to_recovery(ctx, req).await })
+        let response = call.run(self.survivor, |process, ctx| {
+            Box::pin(async move { process.node.unsealer().consent_to_recovery(ctx, request).await })
         });
-        given.await.answer
+        response.await.answer
     }
 
     /// Submits a consent with a corrupt signature, or that of another custodian, and checks that it is refused.
-    async fn lies(&self, holder: usize, recovery: &Recovery) {
-        let signer = if self.dice.once_in(2) { self.sharing(recovery).neighbour(holder) } else { holder };
-        let mut req = self.ask(signer, recovery);
+    async fn submit_invalid_consent(&self, holder: usize, recovery: &RecoveryStatus) {
+        let signer = if self.prng.once_in(2) { self.current_share_set(recovery).next_holder(holder) } else { holder };
+        let mut request = self.build_consent(signer, recovery);
         if signer == holder {
-            let mut bytes = req.consent.signature.0;
-            bytes[self.dice.roll(0..64) as usize] ^= 1 << self.dice.roll(0..8);
-            req.consent.signature = Signature(bytes);
+            let mut bytes = request.consent.signature.0;
+            bytes[self.prng.in_range(0..64) as usize] ^= 1 << self.prng.in_range(0..8);
+            request.consent.signature = Signature(bytes);
         }
-        if let Some(answer) = self.consents(holder, req).await {
-            self.scene.board.expect(Invariant::Threshold, answer.is_err(), || "an invalid consent was accepted".into());
+        if let Some(answer) = self.submit_consent(holder, request).await {
+            self.sim
+                .violations
+                .check(Invariant::Threshold, answer.is_err(), || "an invalid consent was accepted".into());
         }
     }
 
     /// Checks that the mandate which the node restarted with has enough consents. The response to the last consent
     /// rarely arrives, because the node exits on it.
-    fn is_of_enough(&self, mandate: &SignedRecoveryGrant) {
-        let (signed, threshold) = (mandate.consents.len(), self.scene.sharing(&name_of(&mandate.custodians)).threshold);
-        self.scene.board.expect(Invariant::Threshold, signed >= threshold, || {
+    fn check_stored_mandate(&self, mandate: &SignedMandate) {
+        let (signed, threshold) =
+            (mandate.consents.len(), self.sim.share_set(&share_set_id(&mandate.custodians)).threshold);
+        self.sim.violations.check(Invariant::Threshold, signed >= threshold, || {
             format!("node {} recovers with {signed} consents; {threshold} are needed", self.survivor)
         });
     }
 
-    fn is_enough(&self, recovery: &Recovery) {
-        let (signed, threshold) = (recovery.gathering.signed().signed.len(), self.sharing(recovery).threshold);
-        self.scene.board.expect(Invariant::Threshold, recovery.given == (signed >= threshold), || {
-            format!("a mandate with {signed} consents has given={}; {threshold} are needed", recovery.given)
+    fn check_given_at_threshold(&self, recovery: &RecoveryStatus) {
+        let (signed, threshold) =
+            (recovery.gathering.consent_tally().signed.len(), self.current_share_set(recovery).threshold);
+        self.sim.violations.check(Invariant::Threshold, recovery.is_complete == (signed >= threshold), || {
+            format!("a mandate with {signed} consents has given={}; {threshold} are needed", recovery.is_complete)
         });
     }
 }

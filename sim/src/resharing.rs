@@ -2,13 +2,13 @@
 //! during the planned faults. Custodians prove their new shares and consent in random order. Some submit invalid
 //! signatures, or never respond.
 
-use crate::api::Errand;
-use crate::dice::Dice;
-use crate::eye;
+use crate::api::ApiCall;
+use crate::ceremonies::check_below_threshold_fails;
 use crate::invariants::Invariant;
-use crate::people::few_open_nothing;
-use crate::scene::Scene;
-use crate::sharing::{Sharing, name_of};
+use crate::oracle;
+use crate::prng::Prng;
+use crate::share_set::{DealtShareSet, share_set_id};
+use crate::simulation::Simulation;
 use claviger_core::custody::key_slot::SlotKek;
 use claviger_core::custody::share::ShareContext;
 use claviger_core::decide::{AgreeRequest, ReshareRequest};
@@ -16,143 +16,152 @@ use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{Digest, NodeId, Signature};
 use claviger_core::policy::Operation;
 use claviger_core::secret::Secret32;
-use claviger_server::unsealer::{Agreed, NewShares};
+use claviger_server::unsealer::{NewShares, ReshareProgress};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Most attempts of one submission, if the response is lost or the node is not ready.
-const ATTEMPTS: u32 = 12;
+const ATTEMPTS_MAX: u32 = 12;
 /// The pause between two attempts.
-const BETWEEN: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Reshares once or twice, in most runs.
-pub async fn deal_anew(scene: Arc<Scene>) {
-    let dice = scene.dice("new shares");
-    for _ in 0..dice.roll(0..3) {
-        tokio::time::sleep(Duration::from_millis(dice.roll(10_000..200_000))).await;
-        if scene.is_over() {
+pub async fn run_resharing_workload(sim: Arc<Simulation>) {
+    let prng = sim.prng("new shares");
+    for _ in 0..prng.in_range(0..3) {
+        tokio::time::sleep(Duration::from_millis(prng.in_range(10_000..200_000))).await;
+        if sim.is_load_over() {
             return;
         }
-        deal(&scene, &dice).await;
+        reshare(&sim, &prng).await;
     }
 }
 
 /// Runs one resharing. Returns true if the new shares have replaced the old ones.
-pub async fn deal(scene: &Arc<Scene>, dice: &Dice) -> bool {
-    let before = scene.tally().sharings;
-    if let Some(dealing) = Dealing::begin(scene, dice).await {
-        dealing.goes_round().await;
+pub async fn reshare(sim: &Arc<Simulation>, prng: &Prng) -> bool {
+    let before = sim.stats().resharings;
+    if let Some(ceremony) = ResharingCeremony::begin(sim, prng).await {
+        ceremony.collect_proofs_and_consents().await;
     }
-    scene.tally().sharings > before
+    sim.stats().resharings > before
 }
 
 /// Asks for new shares for the current custodians, or for a random subset of all custodians with a random threshold.
-fn wanted(scene: &Scene, dice: &Dice) -> ReshareRequest {
-    if dice.once_in(2) {
-        return ReshareRequest { threshold: 0, custodians: Vec::new(), few_spares: true };
+fn random_reshare_request(sim: &Simulation, prng: &Prng) -> ReshareRequest {
+    if prng.once_in(2) {
+        return ReshareRequest { threshold: 0, custodians: Vec::new(), allow_few_spares: true };
     }
-    let mut people: Vec<usize> = (0..scene.custodians.len()).collect();
-    dice.shuffle(&mut people);
-    people.truncate(dice.roll(2..people.len() as u64 + 1) as usize);
-    let custodians = people.iter().map(|n| scene.custodians[*n].keys.clone()).collect();
-    ReshareRequest { threshold: dice.roll(2..people.len() as u64 + 1) as u8, custodians, few_spares: true }
+    let mut holders: Vec<usize> = (0..sim.custodians.len()).collect();
+    prng.shuffle(&mut holders);
+    holders.truncate(prng.in_range(2..holders.len() as u64 + 1) as usize);
+    let custodians = holders.iter().map(|n| sim.custodians[*n].keys.clone()).collect();
+    ReshareRequest { threshold: prng.in_range(2..holders.len() as u64 + 1) as u8, custodians, allow_few_spares: true }
 }
 
 /// What a custodian submits during a resharing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Word {
+enum ResharingStep {
     /// A new custodian proves that they have their new share.
-    Proves,
+    ProveNewShare,
     /// An old custodian consents to the replacement of the old shares.
-    Agrees,
+    Consent,
 }
 
 /// A resharing whose new shares are dealt, but not yet in effect.
-struct Dealing<'a> {
-    scene: &'a Arc<Scene>,
-    dice: &'a Dice,
+struct ResharingCeremony<'a> {
+    sim: &'a Arc<Simulation>,
+    prng: &'a Prng,
     resharing: Digest,
     /// The current share set. `new` is to replace it.
-    old: Arc<Sharing>,
-    new: Arc<Sharing>,
+    old: Arc<DealtShareSet>,
+    new: Arc<DealtShareSet>,
 }
 
-impl<'a> Dealing<'a> {
-    async fn begin(scene: &'a Arc<Scene>, dice: &'a Dice) -> Option<Dealing<'a>> {
-        let node = *dice.pick(&scene.cluster.counted())?;
-        let errand = Errand::of_root(scene, Operation::BeginResharing, dice);
-        let req = wanted(scene, dice);
-        let begun =
-            errand.run(node, |life, ctx| Box::pin(async move { life.node.unsealer().begin_resharing(ctx, req).await }));
+impl<'a> ResharingCeremony<'a> {
+    async fn begin(sim: &'a Arc<Simulation>, prng: &'a Prng) -> Option<ResharingCeremony<'a>> {
+        let node = *prng.pick(&sim.cluster.voters())?;
+        let call = ApiCall::as_root(sim, Operation::BeginResharing, prng);
+        let request = random_reshare_request(sim, prng);
+        let begun = call.run(node, |process, ctx| {
+            Box::pin(async move { process.node.unsealer().begin_resharing(ctx, request).await })
+        });
         let Ok((dealt, _)) = begun.await.answer? else { return None };
         let signed = &dealt.underway.signed;
-        let new = scene.dealt(Sharing::open(&signed.resharing.next, &dealt.shares, &scene.custodians)?);
-        scene.trace.tell(node.0, &format!("new shares dealt, {} of {}", new.threshold, new.holders.len()));
-        let (resharing, old) = (signed.resharing.digest(), scene.sharing(&name_of(&signed.custodians)));
-        let dealing = Dealing { scene, dice, resharing, old, new };
-        dealing.is_worth_nothing_yet(&dealt).then_some(dealing)
+        let new =
+            sim.add_share_set(DealtShareSet::from_share_files(&signed.resharing.next, &dealt.shares, &sim.custodians)?);
+        sim.trace.log_event(node.0, &format!("new shares dealt, {} of {}", new.threshold, new.holders.len()));
+        let (resharing, old) = (signed.resharing.digest(), sim.share_set(&share_set_id(&signed.custodians)));
+        let ceremony = ResharingCeremony { sim, prng, resharing, old, new };
+        ceremony.check_and_register_new_shares(&dealt).then_some(ceremony)
     }
 
     /// Checks that the new shares do not open the root key yet, and gives their secret to the oracle and the
     /// secret-leak checker. Returns false if they cannot be combined.
-    fn is_worth_nothing_yet(&self, dealt: &NewShares) -> bool {
+    fn check_and_register_new_shares(&self, dealt: &NewShares) -> bool {
         let shares = &self.new.payloads;
-        let (Some(secret), Some(eye)) = (eye::interpolate(&shares[..self.new.threshold]), self.scene.eye.get()) else {
+        let (Some(secret), Some(oracle)) =
+            (oracle::combine_shares(&shares[..self.new.threshold]), self.sim.oracle.get())
+        else {
             return false;
         };
-        self.scene.board.expect(Invariant::Threshold, !self.opens(dealt, &secret), || {
+        self.sim.violations.check(Invariant::Threshold, !self.opens_root_key(dealt, &secret), || {
             "new shares open the root key before any custodian has consented".into()
         });
         let watched = shares.iter().map(|share| ("a new share".to_owned(), share[share.len() - 32..].to_vec()));
         let secrets = watched.chain([("the next unsealing secret".to_owned(), secret.to_vec())]);
-        self.scene.invariants.clear.watch_late(secrets);
-        eye.learns(self.new.id, secret);
+        self.sim.invariants.secret_leak.watch_and_rescan(secrets);
+        oracle.add_unsealing_secret(self.new.id, secret);
         true
     }
 
-    fn opens(&self, new: &NewShares, secret: &[u8; 32]) -> bool {
+    fn opens_root_key(&self, new: &NewShares, secret: &[u8; 32]) -> bool {
         let resharing = new.underway.resharing();
-        let Ok(context) = ShareContext::of(resharing.lineage, &resharing.next) else { return false };
+        let Ok(context) = ShareContext::from_custodians(resharing.lineage, &resharing.next) else { return false };
         let secret = Secret32::copy_from(secret).expect("32 bytes");
-        let slot_kek = SlotKek::custodians(&secret, &context, resharing.slot.number);
-        let heads = self.scene.cluster.lives().into_iter().filter_map(|life| eye::header(&life.node.ledger().view()));
+        let slot_kek = SlotKek::from_unsealing_secret(&secret, &context, resharing.slot.number);
+        let configs = self
+            .sim
+            .cluster
+            .processes()
+            .into_iter()
+            .filter_map(|process| oracle::latest_config(&process.node.ledger().view()));
         let opens = |commitment| resharing.slot.unlock(&slot_kek, &resharing.lineage, &commitment).is_some();
-        heads.map(|head| head.root_commitment).any(opens)
+        configs.map(|config| config.root_commitment).any(opens)
     }
 
     /// Submits proofs and consents in random order, until the new shares take effect or a custodian fails to submit.
-    async fn goes_round(&self) {
-        let proofs = self.new.holders.iter().map(|holder| (Word::Proves, *holder));
-        let mut words: Vec<(Word, usize)> =
-            proofs.chain(self.old.holders.iter().map(|holder| (Word::Agrees, *holder))).collect();
-        self.dice.shuffle(&mut words);
-        let mut said = BTreeSet::new();
-        for word in words {
-            if self.dice.once_in(30) {
-                return self.scene.trace.tell(0, "a custodian abandons the resharing");
+    async fn collect_proofs_and_consents(&self) {
+        let proofs = self.new.holders.iter().map(|holder| (ResharingStep::ProveNewShare, *holder));
+        let mut steps: Vec<(ResharingStep, usize)> =
+            proofs.chain(self.old.holders.iter().map(|holder| (ResharingStep::Consent, *holder))).collect();
+        self.prng.shuffle(&mut steps);
+        let mut submitted = BTreeSet::new();
+        for step in steps {
+            if self.prng.once_in(30) {
+                return self.sim.trace.log_event(0, "a custodian abandons the resharing");
             }
-            if self.dice.once_in(6) {
-                self.lies(word).await;
+            if self.prng.once_in(6) {
+                self.submit_invalid_signature(step).await;
             }
-            said.insert(word);
-            let goes_on = self.says(word).await;
-            if self.is_in_place(&said) || !goes_on {
+            submitted.insert(step);
+            let is_pending = self.submit_with_retries(step).await;
+            if self.check_if_completed(&submitted) || !is_pending {
                 return;
             }
         }
     }
 
     /// Submits one step, with retries. Returns true if it was accepted and the resharing needs more.
-    async fn says(&self, word: (Word, usize)) -> bool {
-        for _ in 0..ATTEMPTS {
-            match self.brings(word.1, self.ask(word, word.1)).await {
+    async fn submit_with_retries(&self, step: (ResharingStep, usize)) -> bool {
+        for _ in 0..ATTEMPTS_MAX {
+            match self.submit(step.1, self.build_request(step, step.1)).await {
                 Some(Ok(agreed)) => return !agreed.done,
                 // The resharing has completed, or another has replaced it.
                 Some(Err(Error::InvalidRequest(InvalidRequest::NoCeremony))) => return false,
-                Some(Err(_)) | None => tokio::time::sleep(BETWEEN).await,
+                Some(Err(_)) | None => tokio::time::sleep(RETRY_DELAY).await,
             }
-            if self.scene.is_over() {
+            if self.sim.is_load_over() {
                 return false;
             }
         }
@@ -160,65 +169,68 @@ impl<'a> Dealing<'a> {
     }
 
     /// Submits a corrupt signature, sometimes made with another custodian's share, and checks that it is refused.
-    async fn lies(&self, (word, holder): (Word, usize)) {
-        let sharing = self.sharing(word);
-        let signer = if self.dice.once_in(2) { sharing.neighbour(holder) } else { holder };
-        let mut req = self.ask((word, holder), signer);
-        for consent in [&mut req.proven, &mut req.consent].into_iter().flatten() {
-            consent.index = sharing.share(holder).expect("only holders are asked").index();
+    async fn submit_invalid_signature(&self, (step, holder): (ResharingStep, usize)) {
+        let share_set = self.signing_share_set(step);
+        let signer = if self.prng.once_in(2) { share_set.next_holder(holder) } else { holder };
+        let mut request = self.build_request((step, holder), signer);
+        for consent in [&mut request.proven, &mut request.consent].into_iter().flatten() {
+            consent.index = share_set.share(holder).expect("only holders are asked").index();
             let mut bytes = consent.signature.0;
-            bytes[self.dice.roll(0..64) as usize] ^= 1 << self.dice.roll(0..8);
+            bytes[self.prng.in_range(0..64) as usize] ^= 1 << self.prng.in_range(0..8);
             consent.signature = Signature(bytes);
         }
-        if let Some(answer) = self.brings(holder, req).await {
+        if let Some(answer) = self.submit(holder, request).await {
             let refused = answer.is_err();
-            self.scene
-                .board
-                .expect(Invariant::Threshold, refused, || "a resharing accepted an invalid signature".into());
+            self.sim
+                .violations
+                .check(Invariant::Threshold, refused, || "a resharing accepted an invalid signature".into());
         }
     }
 
     /// The share set that signs this step.
-    fn sharing(&self, word: Word) -> &Sharing {
-        if word == Word::Proves { &self.new } else { &self.old }
+    fn signing_share_set(&self, step: ResharingStep) -> &DealtShareSet {
+        if step == ResharingStep::ProveNewShare { &self.new } else { &self.old }
     }
 
-    fn ask(&self, (word, holder): (Word, usize), signer: usize) -> AgreeRequest {
-        let share = self.sharing(word).share(signer).expect("only holders are asked");
-        let consent = Some(self.scene.custodians[holder].agree(&self.resharing, &share));
-        let [proven, consent] = if word == Word::Proves { [consent, None] } else { [None, consent] };
+    fn build_request(&self, (step, holder): (ResharingStep, usize), signer: usize) -> AgreeRequest {
+        let share = self.signing_share_set(step).share(signer).expect("only holders are asked");
+        let consent = Some(self.sim.custodians[holder].sign_consent(&self.resharing, &share));
+        let [proven, consent] = if step == ResharingStep::ProveNewShare { [consent, None] } else { [None, consent] };
         AgreeRequest { resharing: self.resharing, proven, consent }
     }
 
-    async fn brings(&self, holder: usize, req: AgreeRequest) -> Option<Result<Agreed, Error>> {
-        let node: NodeId = *self.dice.pick(&self.scene.cluster.counted())?;
-        let errand = Errand {
-            guest: &self.scene.custodians[holder].guest,
-            ..Errand::of_root(self.scene, Operation::ConsentToResharing, self.dice)
+    async fn submit(&self, holder: usize, request: AgreeRequest) -> Option<Result<ReshareProgress, Error>> {
+        let node: NodeId = *self.prng.pick(&self.sim.cluster.voters())?;
+        let call = ApiCall {
+            principal: &self.sim.custodians[holder].principal,
+            ..ApiCall::as_root(self.sim, Operation::ConsentToResharing, self.prng)
         };
-        let given = errand
-            .run(node, |life, ctx| Box::pin(async move { life.node.unsealer().consent_to_resharing(ctx, req).await }));
-        Some(given.await.answer?.map(|(agreed, _)| agreed))
+        let response = call.run(node, |process, ctx| {
+            Box::pin(async move { process.node.unsealer().consent_to_resharing(ctx, request).await })
+        });
+        Some(response.await.answer?.map(|(agreed, _)| agreed))
     }
 
     /// Returns true if the new shares have taken effect on some node. If so, it checks that all new custodians have
     /// proven their shares, that enough old ones have consented, and that the old shares no longer work.
-    fn is_in_place(&self, said: &BTreeSet<(Word, usize)>) -> bool {
-        let views = self.scene.cluster.lives().into_iter().map(|life| life.node.ledger().view());
-        let there = views.into_iter().find(|view| eye::header(view).is_some_and(|head| head.custodians == self.new.id));
-        let Some(view) = &there else { return false };
-        let count = |word| said.iter().filter(|(said, _)| *said == word).count();
-        let (proven, agreed) = (count(Word::Proves), count(Word::Agrees));
+    fn check_if_completed(&self, submitted: &BTreeSet<(ResharingStep, usize)>) -> bool {
+        let views = self.sim.cluster.processes().into_iter().map(|process| process.node.ledger().view());
+        let completed_view = views
+            .into_iter()
+            .find(|view| oracle::latest_config(view).is_some_and(|config| config.custodians == self.new.id));
+        let Some(view) = &completed_view else { return false };
+        let count = |step| submitted.iter().filter(|(submitted_step, _)| *submitted_step == step).count();
+        let (proven, agreed) = (count(ResharingStep::ProveNewShare), count(ResharingStep::Consent));
         let (holders, threshold) = (self.new.holders.len(), self.old.threshold);
-        self.scene.board.expect(Invariant::Threshold, proven == holders && agreed >= threshold, || {
+        self.sim.violations.check(Invariant::Threshold, proven == holders && agreed >= threshold, || {
             format!("new shares took effect too early: {proven} of {holders} proven, {agreed} of {threshold} consented")
         });
-        few_open_nothing(self.scene, &self.new, view);
-        let old = eye::interpolate(&self.old.payloads[..threshold]);
-        let opens = old.and_then(|secret| eye::root_of(&secret, view, &self.scene.cluster.hsms())).is_some();
-        self.scene.board.expect(Invariant::Threshold, !opens, || "shares of an older epoch open the root key".into());
-        self.scene.trace.tell(0, "new shares have replaced the old ones");
-        self.scene.count(|tally| tally.sharings += 1);
+        check_below_threshold_fails(self.sim, &self.new, view);
+        let old = oracle::combine_shares(&self.old.payloads[..threshold]);
+        let opens = old.and_then(|secret| oracle::unlock_root_key(&secret, view, &self.sim.cluster.hsms())).is_some();
+        self.sim.violations.check(Invariant::Threshold, !opens, || "shares of an older epoch open the root key".into());
+        self.sim.trace.log_event(0, "new shares have replaced the old ones");
+        self.sim.update_stats(|stats| stats.resharings += 1);
         true
     }
 }

@@ -2,38 +2,40 @@
 
 mod interrupted;
 
-pub use self::interrupted::{A_STEP, Change, Interrupt, Power, TOO_LATE};
-use crate::approvals::wait_for_leave;
-use crate::clients::{Client, change_rights};
-use crate::dice::number_of;
-use crate::faults::{FELT_MAX, strike, usual_disk, usual_weather};
-use crate::history::{Ask, Seen};
-use crate::hsm::tend_hsms;
-use crate::invariants::{Board, Broken, Invariant};
-use crate::key_lifecycle::rotate_and_destroy;
-use crate::last_file::{keep_one, nothing_else_is_left};
-use crate::network::{Hub, Weather};
-use crate::objects::register_and_destroy;
-use crate::papers::Guest;
-use crate::people::{custody, found};
-use crate::plan::Plan;
-use crate::recovery::{another_comes_back, one_goes_on_alone, two_go_on_alone};
-use crate::registrar::replace_some;
-use crate::rehearsal::show_shares;
-use crate::resharing::deal_anew;
-use crate::rotation::turn_root;
-use crate::scene::{Invariants, Scene, Tally};
-use crate::stranger::{Heard, Stranger};
-use crate::test_cluster::{Life, TestCluster};
-use crate::trace::{Tale, Trace};
-use crate::watch::{Tap, look, look_on, search_disks};
+pub use self::interrupted::{
+    CustodyChange, EVENT_CUT_AFTER_CHANGE, EVENT_REENCRYPTION_WRITE, Interruption, PowerCutTarget,
+};
+use crate::approvals::run_approval_workload;
+use crate::attacker::{Attacker, CapturedProposals};
+use crate::ceremonies::{initialize_cluster, run_unseal_operator};
+use crate::clients::{SimClient, run_revocation_workload};
+use crate::cluster::{SimCluster, SimProcess};
+use crate::credentials::SimPrincipal;
+use crate::faults::{AFTEREFFECT_MAX, baseline_disk_options, baseline_network_options, inject_faults};
+use crate::history::{ClientOperation, ClientOutcome};
+use crate::hsm::run_hsm_workload;
+use crate::invariants::{Invariant, Violation, Violations};
+use crate::key_lifecycle::run_key_lifecycle_workload;
+use crate::membership::run_membership_workload;
+use crate::monitor::{MonitorTap, check_nodes, run_monitor, scan_disks_for_secrets};
+use crate::network::{NetworkFaultOptions, SimNetwork};
+use crate::objects::run_object_workload;
+use crate::plan::RunPlan;
+use crate::prng::derive_u64;
+use crate::recovery::{maybe_recover_from_quorum_loss, maybe_recover_split_brain, restart_lost_node};
+use crate::resharing::run_resharing_workload;
+use crate::root_rotation::run_root_rotation_workload;
+use crate::share_verification::run_share_verification_workload;
+use crate::simulation::{InvariantCheckers, RunStats, Simulation};
+use crate::snapshot_restore::{maybe_restore_from_snapshot, run_backup_workload};
+use crate::trace::{Trace, TraceEvent};
 use claviger_core::custody::duties::DUTIES;
-use claviger_core::custody::transcript::Transcripts;
-use claviger_core::decide::transcripts;
+use claviger_core::custody::transcript::TranscriptFile;
+use claviger_core::decide::read_transcripts;
 use claviger_core::key::KeyRecord;
 use claviger_core::mutants::Mutant;
 use claviger_core::name::NodeId;
-use claviger_ledger::Proof;
+use claviger_ledger::ClusterProof;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,76 +44,76 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// After faults end, every node that is not lost must be open and respond within this time.
-const CALM_MAX: Duration = Duration::from_secs(180);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(180);
 /// How often a liveness condition is polled.
-const CALM_LOOK: Duration = Duration::from_millis(500);
+const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Most attempts of a call after faults end. This is enough to hit the one node of seven that may be left.
-const CALM_TRIES: usize = 40;
+const LIVENESS_ATTEMPTS_MAX: usize = 40;
 /// How many ciphertexts every voter must decrypt at the end.
-const OPENED_AT_THE_END: usize = 40;
+const FINAL_CIPHERTEXT_SAMPLE_SIZE: usize = 40;
 
 /// The options of one run.
 #[derive(Clone, Debug, Default)]
-pub struct Wish {
+pub struct RunOptions {
     /// The seed.
     pub seed: u64,
     /// A bug to plant.
     pub mutant: Option<Mutant>,
     /// Makes this the control run for a bug: the same run, without planting it.
-    pub beside: Option<Mutant>,
+    pub control_for: Option<Mutant>,
     /// The numbers of the planned faults to skip.
-    pub without: BTreeSet<usize>,
+    pub skipped_faults: BTreeSet<usize>,
     /// Overrides the planned duration of load and faults.
     pub length: Option<Duration>,
     /// Replaces the planned load and faults with one change that a power cut interrupts.
-    pub interrupt: Option<Interrupt>,
+    pub interrupt: Option<Interruption>,
     /// Reports a fake violation, to test that violations are reported.
     pub canary: bool,
     /// Ends the run as soon as this invariant is violated.
-    pub enough: Option<Invariant>,
+    pub stop_on: Option<Invariant>,
     /// A file that receives every line of the trace.
     pub trace_file: Option<std::path::PathBuf>,
 }
 
 /// The result of one run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct RunReport {
     /// The seed.
     pub seed: u64,
     /// The plan that the seed gave.
-    pub plan: Plan,
+    pub plan: RunPlan,
     /// The hash of the whole trace.
-    pub digest: String,
+    pub trace_hash: String,
     /// The number of lines in the trace.
-    pub events: u64,
+    pub trace_lines: u64,
     /// The duration of the run, in simulated time.
-    pub lasted: Duration,
+    pub simulated_time: Duration,
     /// Counts of calls, faults and changes.
-    pub tally: Tally,
+    pub stats: RunStats,
     /// How often each invariant was checked.
-    pub checked: BTreeMap<Invariant, u64>,
+    pub check_counts: BTreeMap<Invariant, u64>,
     /// The violations found.
-    pub broken: Vec<Broken>,
+    pub violations: Vec<Violation>,
     /// How often each of the three kinds of revocation check ran.
-    pub revocations: [u64; 3],
+    pub revocation_checks: [u64; 3],
     /// The number of keys whose history was too large for the linearizability search.
-    pub gave_up: u64,
+    pub unsearched_keys: u64,
     /// How often the planted bug was executed.
-    pub executed: u64,
+    pub mutant_executions: u64,
     /// For each `buggify!` branch: whether it was enabled, and how often it was reached and forced.
-    pub rare: BTreeMap<&'static str, (bool, u64, u64)>,
+    pub buggify_counts: BTreeMap<&'static str, (bool, u64, u64)>,
     /// The latest events, for the failure report.
-    pub tales: Vec<Tale>,
+    pub events: Vec<TraceEvent>,
 }
 
-impl Report {
+impl RunReport {
     /// True if the run had enough simulated time, calls, faults and ceremonies to count towards `--at-least`.
-    pub fn counts(&self) -> bool {
-        let faults: u64 = self.tally.faults.values().sum();
-        self.lasted >= Duration::from_secs(600)
-            && self.tally.answered >= 500
+    pub fn is_qualifying(&self) -> bool {
+        let faults: u64 = self.stats.faults.values().sum();
+        self.simulated_time >= Duration::from_secs(600)
+            && self.stats.answered >= 500
             && faults >= 5
-            && self.tally.ceremonies >= 1
+            && self.stats.ceremonies >= 1
     }
 }
 
@@ -124,479 +126,504 @@ thread_local! {
 
 /// Installs a panic hook that records the panics of a run instead of printing them. Call this once, before the first
 /// run.
-pub fn note_panics() {
-    let usual = std::panic::take_hook();
+pub fn install_panic_hook() {
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         PANICS.with_borrow_mut(|panics| panics.push(info.to_string()));
         // During a run, tokio catches the panic of a task, and the report shows it.
         if !RUNNING.get() || tokio::task::try_id().is_none() {
-            usual(info);
+            default_hook(info);
         }
     }));
 }
 
 /// Runs one seed to its end, on this thread, in a new runtime with simulated time.
-pub fn run(wish: &Wish) -> Report {
+pub fn run(options: &RunOptions) -> RunReport {
     PANICS.take();
-    begin(wish);
+    configure_mutants(options);
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().expect("a runtime can be made");
     RUNNING.set(true);
-    let report = runtime.block_on(story(wish.clone()));
+    let report = runtime.block_on(simulate(options.clone()));
     RUNNING.set(false);
     report
 }
 
 #[cfg(feature = "mutants")]
-fn begin(wish: &Wish) {
-    claviger_core::mutants::begin(wish.mutant, wish.beside, number_of(wish.seed, "rare branches"));
+fn configure_mutants(options: &RunOptions) {
+    claviger_core::mutants::begin_run(options.mutant, options.control_for, derive_u64(options.seed, "rare branches"));
     // A run that interrupts a change has no random faults. `buggify!` branches would only multiply the steps to
     // interrupt.
-    if wish.interrupt.is_some() {
-        rest();
+    if options.interrupt.is_some() {
+        disable_buggify();
     }
 }
 
 #[cfg(not(feature = "mutants"))]
-fn begin(wish: &Wish) {
-    assert!(wish.mutant.is_none(), "this build has no planted bugs");
+fn configure_mutants(options: &RunOptions) {
+    assert!(options.mutant.is_none(), "this build has no planted bugs");
 }
 
 /// Stops forcing `buggify!` branches.
-fn rest() {
+fn disable_buggify() {
     #[cfg(feature = "mutants")]
-    claviger_core::mutants::rest();
+    claviger_core::mutants::stop_rare_branches();
 }
 
 #[cfg(feature = "mutants")]
-fn told() -> (u64, BTreeMap<&'static str, (bool, u64, u64)>) {
-    let (executed, rare) = claviger_core::mutants::told();
+fn mutant_stats() -> (u64, BTreeMap<&'static str, (bool, u64, u64)>) {
+    let (executed, rare) = claviger_core::mutants::run_stats();
     (executed, rare.into_iter().map(|(name, branch)| (name, (branch.on, branch.reached, branch.taken))).collect())
 }
 
 #[cfg(not(feature = "mutants"))]
-fn told() -> (u64, BTreeMap<&'static str, (bool, u64, u64)>) {
+fn mutant_stats() -> (u64, BTreeMap<&'static str, (bool, u64, u64)>) {
     (0, BTreeMap::new())
 }
 
-async fn story(wish: Wish) -> Report {
-    let mut plan = Plan::of(wish.seed);
-    if wish.interrupt.is_some() {
-        plan = plan.in_fair_weather(wish.interrupt.is_some_and(|interrupt| interrupt.change.is_of_slots()));
+async fn simulate(options: RunOptions) -> RunReport {
+    let mut plan = RunPlan::from_seed(options.seed);
+    if options.interrupt.is_some() {
+        plan = plan.without_faults(options.interrupt.is_some_and(|interrupt| interrupt.change.needs_hsms()));
     }
-    plan.length = wish.length.unwrap_or(plan.length);
-    let file = wish.trace_file.as_ref().map(|path| std::fs::File::create(path).expect("a file can be made there"));
-    let trace = Arc::new(Trace::new(wish.seed, file));
-    let stage = Stage::new(&plan, &trace).await;
-    let whole = async {
-        if stage.found().await {
-            match wish.interrupt {
-                Some(interrupt) => stage.interrupted(interrupt).await,
-                None => stage.trouble(wish.without).await,
+    plan.length = options.length.unwrap_or(plan.length);
+    let file = options.trace_file.as_ref().map(|path| std::fs::File::create(path).expect("a file can be made there"));
+    let trace = Arc::new(Trace::new(options.seed, file));
+    let runner = SimRunner::new(&plan, &trace).await;
+    let all_phases = async {
+        if runner.initialize().await {
+            match options.interrupt {
+                Some(interrupt) => runner.run_interrupted_change(interrupt).await,
+                None => runner.run_load_and_faults(options.skipped_faults).await,
             }
-            stage.calm().await;
-            stage.reckon().await;
-            if wish.interrupt.is_none() {
-                stage.end_of_all().await;
+            runner.check_liveness().await;
+            runner.run_final_checks().await;
+            if options.interrupt.is_none() {
+                runner.run_disaster_scenarios().await;
             }
         }
     };
-    match wish.enough {
-        None => whole.await,
+    match options.stop_on {
+        None => all_phases.await,
         Some(invariant) => tokio::select! {
-            () = whole => {}
-            () = stage.breaks(invariant) => {}
+            () = all_phases => {}
+            () = runner.wait_for_violation(invariant) => {}
         },
     }
-    if wish.canary {
-        stage.scene.board.broke(Invariant::Sound, "the canary: a fake violation that must be reported".into());
+    if options.canary {
+        runner
+            .sim
+            .violations
+            .report(Invariant::NoNodeFailure, "the canary: a fake violation that must be reported".into());
     }
-    stage.report(&trace)
+    runner.into_report(&trace)
 }
 
 /// Drives a run through its phases.
-struct Stage {
-    scene: Arc<Scene>,
-    heard: Arc<Heard>,
+struct SimRunner {
+    sim: Arc<Simulation>,
+    captured: Arc<CapturedProposals>,
     supervisor: JoinHandle<()>,
-    onlooker: JoinHandle<()>,
+    monitor: JoinHandle<()>,
 }
 
-impl Stage {
-    async fn new(plan: &Plan, trace: &Arc<Trace>) -> Stage {
-        let board = Board::new(trace.clone());
-        let hub = Hub::seeded(trace.clone(), number_of(plan.seed, "network"), Weather::FAIR);
-        hub.narrow(plan.link_bytes_per_ms);
-        let root = Guest::new(plan.seed, "operator", "root");
-        let (invariants, heard) = (Arc::new(Invariants::new(plan, &board)), Arc::new(Heard::default()));
-        hub.tap(Tap::new(invariants.clone(), heard.clone()));
+impl SimRunner {
+    async fn new(plan: &RunPlan, trace: &Arc<Trace>) -> SimRunner {
+        let violations = Violations::new(trace.clone());
+        let network =
+            SimNetwork::with_seed(trace.clone(), derive_u64(plan.seed, "network"), NetworkFaultOptions::NO_FAULTS);
+        network.set_bandwidth(plan.link_bytes_per_ms);
+        let root = SimPrincipal::new(plan.seed, "operator", "root");
+        let (invariants, captured) =
+            (Arc::new(InvariantCheckers::new(plan, &violations)), Arc::new(CapturedProposals::default()));
+        network.tap(MonitorTap::new(invariants.clone(), captured.clone()));
         let cluster =
-            TestCluster::new(plan, trace.clone(), invariants.audit.clone(), board, hub, root.identity.clone());
-        cluster.hub.part(cluster.far().into_iter().collect(), plan.far_us);
-        let scene = Scene::new(cluster.clone(), invariants, root);
-        for id in cluster.all() {
+            SimCluster::new(plan, trace.clone(), invariants.audit.clone(), violations, network, root.identity.clone());
+        cluster.network.set_remote_region(cluster.remote_nodes().into_iter().collect(), plan.remote_latency_us);
+        let sim = Simulation::new(cluster.clone(), invariants, root);
+        for id in cluster.node_ids() {
             cluster.start(id).await;
         }
-        let (supervisor, onlooker) = (tokio::spawn(cluster.supervise()), tokio::spawn(look_on(scene.clone())));
-        Stage { scene, heard, supervisor, onlooker }
+        let (supervisor, monitor) = (tokio::spawn(cluster.supervise()), tokio::spawn(run_monitor(sim.clone())));
+        SimRunner { sim, captured, supervisor, monitor }
     }
 
     /// Completes when `invariant` is violated.
-    async fn breaks(&self, invariant: Invariant) {
-        while !self.scene.board.broken().iter().any(|broken| broken.invariant == invariant) {
-            tokio::time::sleep(CALM_LOOK).await;
+    async fn wait_for_violation(&self, invariant: Invariant) {
+        while !self.sim.violations.to_vec().iter().any(|violation| violation.invariant == invariant) {
+            tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
         }
     }
 
-    async fn found(&self) -> bool {
-        let founded = found(&self.scene).await;
-        self.scene
-            .board
-            .expect(Invariant::Liveness, founded, || "the cluster cannot be initialized, even without faults".into());
-        founded
+    async fn initialize(&self) -> bool {
+        let initialized = initialize_cluster(&self.sim).await;
+        self.sim.violations.check(Invariant::Liveness, initialized, || {
+            "the cluster cannot be initialized, even without faults".into()
+        });
+        initialized
     }
 
     /// Runs the workloads and faults for the planned duration. Then it ends the faults, stops the load, and may recover
     /// from a lost quorum.
-    async fn trouble(&self, without: BTreeSet<usize>) {
-        let scene = &self.scene;
-        let operators = if scene.plan.manners.two_operators { 2 } else { 1 };
-        let people: Vec<_> = (0..operators).map(|n| tokio::spawn(custody(scene.clone(), n))).collect();
-        self.all_open().await;
-        scene.cluster.hub.weather(usual_weather(scene));
-        scene.cluster.all().into_iter().for_each(|id| scene.cluster.disk(id).weather(usual_disk(scene)));
-        let clients = (0..scene.clients.len() as u64).map(|n| tokio::spawn(Client::new(scene, n, "at work").work()));
-        let mut busy: Vec<_> = clients.collect();
-        busy.push(tokio::spawn(change_rights(scene.clone())));
-        if scene.plan.manners.stranger {
-            busy.push(tokio::spawn(Stranger::new(scene, self.heard.clone()).work()));
+    async fn run_load_and_faults(&self, skipped_faults: BTreeSet<usize>) {
+        let sim = &self.sim;
+        let operator_count = if sim.plan.actors.two_operators { 2 } else { 1 };
+        let operators: Vec<_> =
+            (0..operator_count).map(|n| tokio::spawn(run_unseal_operator(sim.clone(), n))).collect();
+        self.wait_all_unsealed().await;
+        sim.cluster.network.set_fault_options(baseline_network_options(sim));
+        sim.cluster
+            .node_ids()
+            .into_iter()
+            .for_each(|id| sim.cluster.disk(id).set_fault_options(baseline_disk_options(sim)));
+        let clients = (0..sim.clients.len() as u64).map(|n| tokio::spawn(SimClient::new(sim, n, "at work").run()));
+        let mut workloads: Vec<_> = clients.collect();
+        workloads.push(tokio::spawn(run_revocation_workload(sim.clone())));
+        if sim.plan.actors.attacker {
+            workloads.push(tokio::spawn(Attacker::new(sim, self.captured.clone()).run()));
         }
-        busy.push(tokio::spawn(keep_one(scene.clone())));
-        busy.push(tokio::spawn(turn_root(scene.clone())));
-        busy.push(tokio::spawn(rotate_and_destroy(scene.clone())));
-        busy.push(tokio::spawn(register_and_destroy(scene.clone())));
-        busy.push(tokio::spawn(deal_anew(scene.clone())));
-        busy.push(tokio::spawn(show_shares(scene.clone())));
-        busy.push(tokio::spawn(wait_for_leave(scene.clone())));
-        busy.push(tokio::spawn(tend_hsms(scene.clone())));
-        let registrar = tokio::spawn(replace_some(scene.clone()));
-        let striking = tokio::spawn(strike(scene.clone(), without));
-        tokio::time::sleep(scene.plan.length).await;
-        striking.abort();
-        registrar.abort();
-        self.one_stays_away().await;
+        workloads.push(tokio::spawn(run_backup_workload(sim.clone())));
+        workloads.push(tokio::spawn(run_root_rotation_workload(sim.clone())));
+        workloads.push(tokio::spawn(run_key_lifecycle_workload(sim.clone())));
+        workloads.push(tokio::spawn(run_object_workload(sim.clone())));
+        workloads.push(tokio::spawn(run_resharing_workload(sim.clone())));
+        workloads.push(tokio::spawn(run_share_verification_workload(sim.clone())));
+        workloads.push(tokio::spawn(run_approval_workload(sim.clone())));
+        workloads.push(tokio::spawn(run_hsm_workload(sim.clone())));
+        let membership = tokio::spawn(run_membership_workload(sim.clone()));
+        let injector = tokio::spawn(inject_faults(sim.clone(), skipped_faults));
+        tokio::time::sleep(sim.plan.length).await;
+        injector.abort();
+        membership.abort();
+        self.maybe_lose_spare_voter().await;
         self.end_faults().await;
-        self.all_open().await;
-        self.nobody_astray().await;
+        self.wait_all_unsealed().await;
+        self.check_divergence_detected().await;
         // A node that missed a seal-all stays open until it has applied it.
-        self.all_come_to_the_furthest().await;
-        self.all_open().await;
-        self.end_load(busy).await;
-        if one_goes_on_alone(scene).await {
-            self.all_open().await;
-            another_comes_back(scene).await;
-            self.all_open().await;
+        self.wait_all_caught_up().await;
+        self.wait_all_unsealed().await;
+        self.end_load(workloads).await;
+        if maybe_recover_from_quorum_loss(sim).await {
+            self.wait_all_unsealed().await;
+            restart_lost_node(sim).await;
+            self.wait_all_unsealed().await;
         }
-        people.iter().for_each(JoinHandle::abort);
+        operators.iter().for_each(JoinHandle::abort);
     }
 
     /// In half of all runs, loses one more voter permanently, if a quorum remains. Liveness must hold with just a
     /// quorum.
-    async fn one_stays_away(&self) {
-        let (cluster, dice) = (&self.scene.cluster, self.scene.dice("who stays away"));
-        let sound = cluster.sound();
-        let may = cluster.lost_voters() < self.scene.plan.may_lose();
-        let Some(spared) = dice.pick(&sound).filter(|_| dice.once_in(2) && may) else { return };
-        cluster.crash(*spared).await;
-        cluster.lose(*spared, "it stays down after the faults end");
+    async fn maybe_lose_spare_voter(&self) {
+        let (cluster, prng) = (&self.sim.cluster, self.sim.prng("who stays away"));
+        let healthy = cluster.healthy_voters();
+        let can_lose = cluster.lost_voter_count() < self.sim.plan.lost_voters_max();
+        let Some(spare) = prng.pick(&healthy).filter(|_| prng.once_in(2) && can_lose) else { return };
+        cluster.crash(*spare).await;
+        cluster.mark_lost(*spare, "it stays down after the faults end");
     }
 
     /// Heals all links, disks and processes, and lets crashed nodes restart.
     async fn end_faults(&self) {
-        let (cluster, hub) = (&self.scene.cluster, &self.scene.cluster.hub);
-        self.scene.trace.tell(0, "faults end");
-        cluster.moves_no_more();
-        hub.mend();
-        hub.mend_slow();
-        hub.unmute(&cluster.all());
-        hub.cut_snapshots(0, 0);
-        hub.weather(Weather::FAIR);
-        for id in cluster.all() {
-            cluster.disk(id).free();
-            cluster.disk(id).weather(Default::default());
-            cluster.keep_off(id, false);
+        let (cluster, network) = (&self.sim.cluster, &self.sim.cluster.network);
+        self.sim.trace.log_event(0, "faults end");
+        cluster.freeze_addresses();
+        network.heal_partitions();
+        network.heal_slow_links();
+        network.unblock_raft(&cluster.node_ids());
+        network.set_snapshot_cuts(0, 0);
+        network.set_fault_options(NetworkFaultOptions::NO_FAULTS);
+        for id in cluster.node_ids() {
+            cluster.disk(id).free_space();
+            cluster.disk(id).set_fault_options(Default::default());
+            cluster.set_kept_down(id, false);
         }
-        for life in cluster.lives() {
-            life.context.go_on();
-            life.context.starve(0, 0);
+        for process in cluster.processes() {
+            process.context.resume();
+            process.context.starve(0, 0);
         }
-        self.scene.invariants.audit.relieve_all(self.scene.trace.elapsed() + FELT_MAX);
+        self.sim.invariants.audit.end_all_slowdowns(self.sim.trace.elapsed() + AFTEREFFECT_MAX);
     }
 
     /// Waits until every healthy voter is up and unsealed.
-    async fn all_open(&self) {
-        let cluster = &self.scene.cluster;
-        let since = self.scene.trace.elapsed();
-        let closed = || {
-            let open = |id: &NodeId| cluster.life(*id).is_some_and(|life| life.node.is_open());
-            cluster.sound().into_iter().filter(|id| !open(id)).collect::<Vec<_>>()
+    async fn wait_all_unsealed(&self) {
+        let cluster = &self.sim.cluster;
+        let since = self.sim.trace.elapsed();
+        let not_open = || {
+            let open = |id: &NodeId| cluster.process(*id).is_some_and(|process| process.node.is_open());
+            cluster.healthy_voters().into_iter().filter(|id| !open(id)).collect::<Vec<_>>()
         };
-        while !closed().is_empty() && self.scene.trace.elapsed() - since < CALM_MAX {
-            tokio::time::sleep(CALM_LOOK).await;
+        while !not_open().is_empty() && self.sim.trace.elapsed() - since < LIVENESS_TIMEOUT {
+            tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
         }
-        self.scene.board.expect(Invariant::Liveness, closed().is_empty(), || {
-            format!("nodes {:?} are not open {CALM_MAX:?} after the last fault", closed())
+        self.sim.violations.check(Invariant::Liveness, not_open().is_empty(), || {
+            format!("nodes {:?} are not open {LIVENESS_TIMEOUT:?} after the last fault", not_open())
         });
     }
 
     /// Stops the workloads, and waits until all nodes are unsealed again. A custodian may have been sealing them until
     /// now.
-    async fn end_load(&self, busy: Vec<JoinHandle<()>>) {
-        self.scene.over.store(true, Ordering::Relaxed);
-        self.scene.trace.tell(0, "clients stop");
-        self.drain(busy).await;
-        drop(self.scene.alarm.write().await);
-        self.all_come_to_the_furthest().await;
-        self.all_open().await;
+    async fn end_load(&self, workloads: Vec<JoinHandle<()>>) {
+        self.sim.stop_requested.store(true, Ordering::Relaxed);
+        self.sim.trace.log_event(0, "clients stop");
+        self.join_workloads(workloads).await;
+        drop(self.sim.seal_in_progress.write().await);
+        self.wait_all_caught_up().await;
+        self.wait_all_unsealed().await;
     }
 
     /// Waits for all workloads to finish.
-    async fn drain(&self, busy: Vec<JoinHandle<()>>) {
-        let count = busy.len();
+    async fn join_workloads(&self, workloads: Vec<JoinHandle<()>>) {
+        let count = workloads.len();
         let all = async {
-            for one in busy {
-                if let Err(panic) = one.await {
-                    self.scene.board.broke(Invariant::Sound, format!("a client panicked: {panic}"));
+            for workload in workloads {
+                if let Err(panic) = workload.await {
+                    self.sim.violations.report(Invariant::NoNodeFailure, format!("a client panicked: {panic}"));
                 }
             }
         };
-        let drained = tokio::time::timeout(CALM_MAX, all).await.is_ok();
-        self.scene.board.expect(Invariant::Liveness, drained, || format!("{count} workloads do not all finish"));
+        let drained = tokio::time::timeout(LIVENESS_TIMEOUT, all).await.is_ok();
+        self.sim.violations.check(Invariant::Liveness, drained, || format!("{count} workloads do not all finish"));
     }
 
     /// Checks that, without faults, every key can be changed and every healthy voter decrypts.
-    async fn calm(&self) {
-        rest();
-        let scene = &self.scene;
-        scene.over.store(false, Ordering::Relaxed);
-        let mut client = Client::new(scene, 0, "in the end");
-        for key in 0..scene.keys.len() as u64 {
-            let (mut seen, mut good) = (Seen::NotDone, false);
+    async fn check_liveness(&self) {
+        disable_buggify();
+        let sim = &self.sim;
+        sim.stop_requested.store(false, Ordering::Relaxed);
+        let mut client = SimClient::new(sim, 0, "in the end");
+        for key in 0..sim.keys.len() as u64 {
+            let (mut outcome, mut succeeded) = (ClientOutcome::NotDone, false);
             // Some of the nodes that the client tries may be permanently lost.
-            for _ in 0..CALM_TRIES {
-                if !good {
-                    seen = client.change(key, Ask::Enable).await;
-                    good = matches!(seen, Seen::Key(_) | Seen::NotFound);
+            for _ in 0..LIVENESS_ATTEMPTS_MAX {
+                if !succeeded {
+                    outcome = client.change_key(key, ClientOperation::Enable).await;
+                    succeeded = matches!(outcome, ClientOutcome::Key(_) | ClientOutcome::NotFound);
                 }
             }
-            scene.board.expect(Invariant::Liveness, good, || {
-                format!("key {key} cannot be enabled after faults end: {seen:?}")
+            sim.violations.check(Invariant::Liveness, succeeded, || {
+                format!("key {key} cannot be enabled after faults end: {outcome:?}")
             });
         }
-        self.all_come_to_the_furthest().await;
-        self.all_seated().await;
-        let kept = scene.invariants.ciphertexts.spread(OPENED_AT_THE_END);
+        self.wait_all_caught_up().await;
+        self.wait_membership_converged().await;
+        let sample = sim.invariants.ciphertexts.sample_evenly(FINAL_CIPHERTEXT_SAMPLE_SIZE);
         // Nodes that are joining or leaving were not waited for, so only healthy voters are checked.
-        let cluster = &scene.cluster;
-        for life in cluster.sound().into_iter().filter_map(|id| cluster.life(id)) {
-            for one in &kept {
-                let owner = one.key / scene.plan.keys * scene.plan.group;
-                let mut client = Client::new(scene, owner, &format!("in the end at {}", life.id));
-                let mut seen = Seen::NotDone;
+        let cluster = &sim.cluster;
+        for process in cluster.healthy_voters().into_iter().filter_map(|id| cluster.process(id)) {
+            for stored in &sample {
+                let owner = stored.key / sim.plan.keys_per_group * sim.plan.clients_per_group;
+                let mut client = SimClient::new(sim, owner, &format!("in the end at {}", process.id));
+                let mut outcome = ClientOutcome::NotDone;
                 // Responses to clients can still be lost after faults end.
-                for _ in 0..CALM_TRIES {
-                    seen = client.decrypt_at(life.id, one.clone(), 0, false).await;
-                    if seen == Seen::Decrypted {
+                for _ in 0..LIVENESS_ATTEMPTS_MAX {
+                    outcome = client.decrypt_at(process.id, stored.clone(), 0, false).await;
+                    if outcome == ClientOutcome::Decrypted {
                         break;
                     }
                 }
-                scene.board.expect(Invariant::Liveness, seen == Seen::Decrypted, || {
-                    format!("node {} does not decrypt after faults end: {seen:?}", life.id)
+                sim.violations.check(Invariant::Liveness, outcome == ClientOutcome::Decrypted, || {
+                    format!("node {} does not decrypt after faults end: {outcome:?}", process.id)
                 });
             }
         }
-        scene.over.store(true, Ordering::Relaxed);
+        sim.stop_requested.store(true, Ordering::Relaxed);
     }
 
     /// After the final checks, may restore from a snapshot or cause a split brain, and then checks request expiry.
     /// These scenarios rewind or fork the state, so the monitor stops and only their own checks apply.
-    async fn end_of_all(&self) {
-        self.onlooker.abort();
-        let people = tokio::spawn(custody(self.scene.clone(), 2));
-        if !nothing_else_is_left(&self.scene).await {
-            two_go_on_alone(&self.scene).await;
+    async fn run_disaster_scenarios(&self) {
+        self.monitor.abort();
+        let operators = tokio::spawn(run_unseal_operator(self.sim.clone(), 2));
+        if !maybe_restore_from_snapshot(&self.sim).await {
+            maybe_recover_split_brain(&self.sim).await;
         }
-        people.abort();
-        crate::expiry::let_a_day_pass(&self.scene).await;
+        operators.abort();
+        crate::request_expiry::check_request_expiry(&self.sim).await;
     }
 
     /// Waits until the leader has made Raft's membership match the member list. It does not wait for a future voter
     /// that was lost before it caught up.
-    async fn all_seated(&self) {
-        let cluster = &self.scene.cluster;
-        let there = |node: &NodeId| cluster.life(*node).is_some() && !cluster.lost().contains(node);
-        let seated = || cluster.lives().iter().any(|life| is_seated(life, there));
-        let since = self.scene.trace.elapsed();
-        while !seated() && self.scene.trace.elapsed() - since < CALM_MAX {
-            tokio::time::sleep(CALM_LOOK).await;
+    async fn wait_membership_converged(&self) {
+        let cluster = &self.sim.cluster;
+        let is_available = |node: &NodeId| cluster.process(*node).is_some() && !cluster.lost_nodes().contains(node);
+        let converged = || cluster.processes().iter().any(|process| has_membership_converged(process, is_available));
+        let since = self.sim.trace.elapsed();
+        while !converged() && self.sim.trace.elapsed() - since < LIVENESS_TIMEOUT {
+            tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
         }
-        self.scene.board.expect(Invariant::Liveness, seated(), || {
+        self.sim.violations.check(Invariant::Liveness, converged(), || {
             "Raft's membership does not converge to the member list".to_string()
         });
     }
 
     /// Waits until every node has applied all entries that any node has applied so far.
-    async fn all_come_to_the_furthest(&self) {
-        let lives = self.scene.cluster.lives();
-        let furthest = lives.iter().map(|life| life.node.ledger().view().revision().index).max();
-        self.all_come_to(furthest.unwrap_or(0)).await;
+    async fn wait_all_caught_up(&self) {
+        let processes = self.sim.cluster.processes();
+        let furthest = processes.iter().map(|process| process.node.ledger().view().applied_position().index).max();
+        self.wait_all_applied(furthest.unwrap_or(0)).await;
     }
 
     /// Checks the invariants that need the whole history or the final state.
-    async fn reckon(&self) {
-        let scene = &self.scene;
-        self.same_everywhere().await;
-        look(scene);
-        search_disks(scene);
-        let deeds = scene.deeds();
-        let mut any = Vec::new();
-        for life in scene.cluster.lives() {
-            let view = life.node.ledger().view();
-            let finals = self.finals(life.id);
+    async fn run_final_checks(&self) {
+        let sim = &self.sim;
+        self.checkpoint_and_wait().await;
+        check_nodes(sim);
+        scan_disks_for_secrets(sim);
+        let history = sim.history();
+        let mut last_final_keys = Vec::new();
+        for process in sim.cluster.processes() {
+            let view = process.node.ledger().view();
+            let final_keys = self.read_final_keys(process.id);
             // Nodes that are joining or have left were not waited for. They may lack a snapshot whose transfer was cut
             // until just now.
-            if scene.cluster.counts(life.id) {
-                scene.invariants.survives.at_the_end(life.id, &deeds, &finals, view.revision().sequence);
-            }
-            scene.invariants.forged.look(life.id, &view, |id| life.node.ledger().outcome(id));
-            if let Some(Proof { founding, links, roster, .. }) = life.node.ledger().proof() {
-                let kept =
-                    Transcripts { founding, links, roster, openings: transcripts(&view), duties: DUTIES.to_owned() };
-                scene.invariants.threshold.transcripts(
-                    life.id,
-                    &view.head().expect("it is founded").header.lineage,
-                    &kept,
+            if sim.cluster.is_voter(process.id) {
+                sim.invariants.durability.check_final_state(
+                    process.id,
+                    &history,
+                    &final_keys,
+                    view.applied_position().revision,
                 );
             }
-            any = finals.into_iter().collect();
+            sim.invariants.forgery.check_node(process.id, &view, |id| process.node.ledger().txn_outcome(id));
+            if let Some(ClusterProof { signed_genesis, configs, member_list, .. }) =
+                process.node.ledger().cluster_proof()
+            {
+                let stored = TranscriptFile {
+                    signed_genesis,
+                    configs,
+                    member_list,
+                    transcripts: read_transcripts(&view),
+                    duties: DUTIES.to_owned(),
+                };
+                sim.invariants.threshold.check_transcripts(
+                    process.id,
+                    &view.newest_config().expect("it is founded").config.lineage,
+                    &stored,
+                );
+            }
+            last_final_keys = final_keys.into_iter().collect();
         }
-        let unnoticed = scene.cluster.unnoticed();
-        scene.board.expect(Invariant::Sound, unnoticed.is_empty(), || {
-            format!("nodes {unnoticed:?} did not detect the rollback of their disks")
+        let undetected = sim.cluster.undetected_rollbacks();
+        sim.violations.check(Invariant::NoNodeFailure, undetected.is_empty(), || {
+            format!("nodes {undetected:?} did not detect the rollback of their disks")
         });
-        for id in scene.cluster.sound() {
-            scene.invariants.audit.audit_log(id, &scene.cluster.disk(id).file_bytes(), &scene.cluster.public(id));
+        for id in sim.cluster.healthy_voters() {
+            sim.invariants.audit.verify_log(id, &sim.cluster.disk(id).file_contents(), &sim.cluster.public_key(id));
         }
-        scene.invariants.linearizable.at_the_end(&deeds);
-        scene.invariants.once.at_the_end(&deeds, &any);
-        scene.invariants.revocation.at_the_end(&deeds, &scene.rights());
-        scene.invariants.threshold.at_the_end();
-        scene.board.checked(Invariant::Sound);
+        sim.invariants.linearizable.check_history(&history);
+        sim.invariants.at_most_once.check_history(&history, &last_final_keys);
+        sim.invariants.revocation.check_history(&history, &sim.rights_changes());
+        sim.invariants.threshold.check_ceremonies_completed();
+        sim.violations.count_check(Invariant::NoNodeFailure);
     }
 
     /// Forces a checkpoint, at which the nodes compare their states, and waits until all have applied it.
-    async fn same_everywhere(&self) {
-        let cluster = &self.scene.cluster;
-        let lives: Vec<_> = cluster.sound().into_iter().filter_map(|id| cluster.life(id)).collect();
-        let Some(life) = lives.first().cloned() else { return };
-        let (since, mut told) = (self.scene.trace.elapsed(), false);
+    async fn checkpoint_and_wait(&self) {
+        let cluster = &self.sim.cluster;
+        let processes: Vec<_> = cluster.healthy_voters().into_iter().filter_map(|id| cluster.process(id)).collect();
+        let Some(process) = processes.first().cloned() else { return };
+        let (since, mut succeeded) = (self.sim.trace.elapsed(), false);
         // A node that has installed a snapshot since the last checkpoint is not trusted to make one, so try each in
         // turn.
-        for life in lives.iter().cycle() {
-            told = checkpoint(life).await;
-            if told || self.scene.trace.elapsed() - since > CALM_MAX {
+        for process in processes.iter().cycle() {
+            succeeded = try_checkpoint(process).await;
+            if succeeded || self.sim.trace.elapsed() - since > LIVENESS_TIMEOUT {
                 break;
             }
-            tokio::time::sleep(CALM_LOOK).await;
+            tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
         }
-        self.scene.board.expect(Invariant::Liveness, told, || "no node completes a checkpoint after faults end".into());
-        self.all_come_to(life.node.ledger().view().revision().index).await;
+        self.sim
+            .violations
+            .check(Invariant::Liveness, succeeded, || "no node completes a checkpoint after faults end".into());
+        self.wait_all_applied(process.node.ledger().view().applied_position().index).await;
     }
 
     /// Waits until every healthy node has applied log entry `index`. If a snapshot was lost in transfer, it is sent
     /// again after half a minute.
-    async fn all_come_to(&self, least: u64) {
-        let cluster = &self.scene.cluster;
-        for life in cluster.followers().into_iter().filter_map(|id| cluster.life(id)) {
-            let mut revision = life.node.ledger().subscribe();
-            let there =
-                life.context.spawn(async move { revision.until(|r| (r.index >= least).then_some(())).await.is_ok() });
-            let there = tokio::time::timeout(CALM_MAX, there).await;
-            self.scene.board.expect(Invariant::Liveness, matches!(there, Ok(Ok(true))), || {
-                format!("node {} does not apply entry {least} after faults end", life.id)
+    async fn wait_all_applied(&self, index: u64) {
+        let cluster = &self.sim.cluster;
+        for process in cluster.healthy_members().into_iter().filter_map(|id| cluster.process(id)) {
+            let mut position = process.node.ledger().subscribe();
+            let applied = process
+                .context
+                .spawn(async move { position.wait_for(|r| (r.index >= index).then_some(())).await.is_ok() });
+            let applied = tokio::time::timeout(LIVENESS_TIMEOUT, applied).await;
+            self.sim.violations.check(Invariant::Liveness, matches!(applied, Ok(Ok(true))), || {
+                format!("node {} does not apply entry {index} after faults end", process.id)
             });
         }
     }
 
     /// Forces checkpoints, and checks that every node with corrupted memory detects its divergence.
-    async fn nobody_astray(&self) {
-        let cluster = &self.scene.cluster;
-        let since = self.scene.trace.elapsed();
-        let found = !cluster.stray_lives().is_empty();
-        while !cluster.stray_lives().is_empty() && self.scene.trace.elapsed() - since < CALM_MAX {
-            for life in cluster.sound().into_iter().filter_map(|id| cluster.life(id)) {
+    async fn check_divergence_detected(&self) {
+        let cluster = &self.sim.cluster;
+        let since = self.sim.trace.elapsed();
+        let had_diverged = !cluster.diverged_nodes().is_empty();
+        while !cluster.diverged_nodes().is_empty() && self.sim.trace.elapsed() - since < LIVENESS_TIMEOUT {
+            for process in cluster.healthy_voters().into_iter().filter_map(|id| cluster.process(id)) {
                 // If this node crashes or has no majority yet, the next one tries.
-                let _ = checkpoint(&life).await;
+                let _ = try_checkpoint(&process).await;
             }
-            tokio::time::sleep(CALM_LOOK).await;
+            tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
         }
-        let strays = cluster.stray_lives();
-        if found {
-            self.scene.board.expect(Invariant::States, strays.is_empty(), || {
-                format!("nodes {:?} have diverged, and keep running after checkpoints", strays.keys())
+        let diverged = cluster.diverged_nodes();
+        if had_diverged {
+            self.sim.violations.check(Invariant::StateAgreement, diverged.is_empty(), || {
+                format!("nodes {:?} have diverged, and keep running after checkpoints", diverged.keys())
             });
         }
     }
 
-    fn finals(&self, node: NodeId) -> BTreeMap<u64, KeyRecord> {
-        let (Some(eye), Some(life)) = (self.scene.eye.get(), self.scene.cluster.life(node)) else {
+    fn read_final_keys(&self, node: NodeId) -> BTreeMap<u64, KeyRecord> {
+        let (Some(oracle), Some(process)) = (self.sim.oracle.get(), self.sim.cluster.process(node)) else {
             return BTreeMap::new();
         };
-        let view = life.node.ledger().view();
-        let found = self.scene.keys.iter().zip(0..).filter_map(|(name, n)| Some((n, eye.key(&view, name)?)));
-        let finals: BTreeMap<u64, KeyRecord> = found.collect();
-        finals.iter().for_each(|(n, record)| self.scene.invariants.versions.record(*n, record));
-        finals
+        let view = process.node.ledger().view();
+        let found = self.sim.keys.iter().zip(0..).filter_map(|(name, n)| Some((n, oracle.read_key(&view, name)?)));
+        let final_keys: BTreeMap<u64, KeyRecord> = found.collect();
+        final_keys.iter().for_each(|(n, record)| self.sim.invariants.versions.check_record(*n, record));
+        final_keys
     }
 
-    fn report(self, trace: &Arc<Trace>) -> Report {
+    fn into_report(self, trace: &Arc<Trace>) -> RunReport {
         self.supervisor.abort();
-        self.onlooker.abort();
+        self.monitor.abort();
         for panic in PANICS.take() {
-            self.scene.board.broke(Invariant::Sound, panic);
+            self.sim.violations.report(Invariant::NoNodeFailure, panic);
         }
-        let (digest, events) = trace.digest();
-        let (executed, rare) = told();
-        Report {
-            seed: self.scene.plan.seed,
-            plan: self.scene.plan.clone(),
-            digest,
-            events,
-            lasted: trace.elapsed(),
-            tally: self.scene.tally(),
-            checked: self.scene.board.counts(),
-            broken: self.scene.board.broken(),
-            revocations: self.scene.invariants.revocation.counts(),
-            gave_up: self.scene.invariants.linearizable.gave_up(),
-            executed,
-            rare,
-            tales: trace.tales(),
+        let (trace_hash, trace_lines) = trace.hash_and_line_count();
+        let (mutant_executions, buggify_counts) = mutant_stats();
+        RunReport {
+            seed: self.sim.plan.seed,
+            plan: self.sim.plan.clone(),
+            trace_hash,
+            trace_lines,
+            simulated_time: trace.elapsed(),
+            stats: self.sim.stats(),
+            check_counts: self.sim.violations.check_counts(),
+            violations: self.sim.violations.to_vec(),
+            revocation_checks: self.sim.invariants.revocation.case_counts(),
+            unsearched_keys: self.sim.invariants.linearizable.inconclusive_keys(),
+            mutant_executions,
+            buggify_counts,
+            events: trace.events(),
         }
     }
 }
 
 /// True if this node leads and Raft's voters match the member list, or if a missing voter is unavailable.
-fn is_seated(life: &Life, is_there: impl Fn(&NodeId) -> bool) -> bool {
-    let (status, roster) = (life.node.ledger().status(), life.node.ledger().roster());
-    let seats: BTreeSet<NodeId> = status.members.iter().filter(|(_, votes)| *votes).map(|(node, _)| *node).collect();
-    let wanted = roster.map(|roster| roster.voters()).unwrap_or_default();
-    let waits = wanted.iter().any(|node| !seats.contains(node) && !is_there(node));
-    status.leader == Some(life.id) && ((!status.moving && seats == wanted) || waits)
+fn has_membership_converged(process: &SimProcess, is_available: impl Fn(&NodeId) -> bool) -> bool {
+    let (status, member_list) = (process.node.ledger().status(), process.node.ledger().member_list());
+    let raft_voters: BTreeSet<NodeId> =
+        status.members.iter().filter(|(_, votes)| *votes).map(|(node, _)| *node).collect();
+    let wanted = member_list.map(|member_list| member_list.voters()).unwrap_or_default();
+    let is_blocked = wanted.iter().any(|node| !raft_voters.contains(node) && !is_available(node));
+    status.leader == Some(process.id) && ((!status.in_joint_consensus && raft_voters == wanted) || is_blocked)
 }
 
 /// Asks a node for a checkpoint. Returns true on success.
-async fn checkpoint(life: &Life) -> bool {
-    let node = life.node.clone();
-    let told = life.context.spawn(async move { node.ledger().checkpoint(Duration::from_secs(10)).await });
-    matches!(told.await, Ok(Ok(_)))
+async fn try_checkpoint(process: &SimProcess) -> bool {
+    let node = process.node.clone();
+    let task = process.context.spawn(async move { node.ledger().propose_checkpoint(Duration::from_secs(10)).await });
+    matches!(task.await, Ok(Ok(_)))
 }

@@ -1,74 +1,78 @@
 //! Shrinks a failing run to a smaller one that violates the same invariant, with fewer faults and less time.
 #![allow(clippy::disallowed_methods, reason = "this code is outside the simulation, and needs real time")]
 
-use crate::run::{Report, Wish, run};
+use crate::run::{RunOptions, RunReport, run};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// The limit on shrinking, in real time.
-const SHRINK_MAX: Duration = Duration::from_secs(120);
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the options and the report of the smallest run found that violates the same invariant.
-pub fn shrunk(wish: &Wish, report: &Report) -> (Wish, Report) {
-    let mut search = Search { best: (wish.clone(), report.clone()), start: Instant::now() };
-    search.shorter();
-    search.fewer();
-    search.shorter();
-    search.best
+pub fn shrink(options: &RunOptions, report: &RunReport) -> (RunOptions, RunReport) {
+    let mut shrinker = Shrinker { best: (options.clone(), report.clone()), start: Instant::now() };
+    shrinker.shorten_run();
+    shrinker.remove_faults();
+    shrinker.shorten_run();
+    shrinker.best
 }
 
-struct Search {
-    best: (Wish, Report),
+struct Shrinker {
+    best: (RunOptions, RunReport),
     start: Instant,
 }
 
-impl Search {
+impl Shrinker {
     /// Runs a candidate. If it violates the same invariant, it becomes the best, and this returns true.
-    fn try_one(&mut self, wish: Wish) -> bool {
-        if self.start.elapsed() > SHRINK_MAX {
+    fn try_candidate(&mut self, options: RunOptions) -> bool {
+        if self.start.elapsed() > SHRINK_TIMEOUT {
             return false;
         }
-        let report = run(&Wish { trace_file: None, ..wish.clone() });
-        let invariant = self.best.1.broken[0].invariant;
-        let same = report.broken.iter().any(|broken| broken.invariant == invariant);
+        let report = run(&RunOptions { trace_file: None, ..options.clone() });
+        let invariant = self.best.1.violations[0].invariant;
+        let same = report.violations.iter().any(|violation| violation.invariant == invariant);
         if same {
-            self.best = (wish, report);
+            self.best = (options, report);
         }
         same
     }
 
     /// Tries to end the run soon after the violation, and then earlier still.
-    fn shorter(&mut self) {
-        let (wish, report) = &self.best;
-        let length = wish.length.unwrap_or(report.plan.length);
-        let broke = report.broken[0].at + Duration::from_secs(5);
-        let tries = [broke.min(length), length * 3 / 4, length / 2, length / 4];
+    fn shorten_run(&mut self) {
+        let (options, report) = &self.best;
+        let length = options.length.unwrap_or(report.plan.length);
+        let after_violation = report.violations[0].at + Duration::from_secs(5);
+        let tries = [after_violation.min(length), length * 3 / 4, length / 2, length / 4];
         for length in tries {
             let now = self.best.0.length.unwrap_or(self.best.1.plan.length);
             if length < now {
-                self.try_one(Wish { length: Some(Duration::from_secs(length.as_secs())), ..self.best.0.clone() });
+                self.try_candidate(RunOptions {
+                    length: Some(Duration::from_secs(length.as_secs())),
+                    ..self.best.0.clone()
+                });
             }
         }
     }
 
     /// Leaves out halves of the faults, then quarters, down to single ones (Zeller's delta debugging, 2002).
-    fn fewer(&mut self) {
-        let mut size = self.present().len().div_ceil(2);
-        while size > 0 && self.start.elapsed() < SHRINK_MAX {
-            for part in self.present().chunks(size).map(<[usize]>::to_vec).collect::<Vec<_>>() {
-                let mut without: BTreeSet<usize> = self.best.0.without.clone();
-                without.extend(part);
-                self.try_one(Wish { without, ..self.best.0.clone() });
+    fn remove_faults(&mut self) {
+        let mut size = self.remaining_faults().len().div_ceil(2);
+        while size > 0 && self.start.elapsed() < SHRINK_TIMEOUT {
+            for part in self.remaining_faults().chunks(size).map(<[usize]>::to_vec).collect::<Vec<_>>() {
+                let mut skipped_faults: BTreeSet<usize> = self.best.0.skipped_faults.clone();
+                skipped_faults.extend(part);
+                self.try_candidate(RunOptions { skipped_faults, ..self.best.0.clone() });
             }
             size = if size == 1 { 0 } else { size.div_ceil(2) };
         }
     }
 
     /// The numbers of the faults that are not skipped and start before the load ends.
-    fn present(&self) -> Vec<usize> {
-        let (wish, report) = &self.best;
-        let length = wish.length.unwrap_or(report.plan.length);
-        let strikes = report.plan.faults.iter().filter(|f| f.at < length && !wish.without.contains(&f.number));
-        strikes.map(|f| f.number).collect()
+    fn remaining_faults(&self) -> Vec<usize> {
+        let (options, report) = &self.best;
+        let length = options.length.unwrap_or(report.plan.length);
+        let remaining =
+            report.plan.faults.iter().filter(|f| f.at < length && !options.skipped_faults.contains(&f.number));
+        remaining.map(|f| f.number).collect()
     }
 }

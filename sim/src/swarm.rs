@@ -2,8 +2,8 @@
 #![allow(clippy::disallowed_methods, reason = "this code is outside the simulation, and needs real time")]
 
 use crate::invariants::Invariant;
-use crate::run::{Report, Wish, run};
-use crate::scene::Tally;
+use crate::run::{RunOptions, RunReport, run};
+use crate::simulation::RunStats;
 use claviger_core::mutants::Mutant;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -11,22 +11,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// A seed that takes longer than this, in real time, counts as hung.
-const SEED_WAIT: Duration = Duration::from_secs(400);
+const SEED_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Which seeds to run, and for how long.
-pub struct Swarm {
+pub struct SwarmOptions {
     /// Seeds that once found a bug. They run first.
-    pub kept: Vec<u64>,
+    pub regression_seeds: Vec<u64>,
     /// The first fresh seed. The others count up from it.
-    pub base: u64,
+    pub first_fresh_seed: u64,
     /// No fresh seed starts after this time, unless too few have qualified.
-    pub time: Duration,
+    pub time_limit: Duration,
     /// How many seeds must qualify, however slow the machine is.
-    pub at_least: u64,
+    pub qualified_min: u64,
     /// The number of threads.
     pub jobs: usize,
     /// How many seeds run twice, to check determinism.
-    pub twice: u64,
+    pub determinism_checks: u64,
     /// A bug to plant.
     pub mutant: Option<Mutant>,
     /// Whether each run reports a fake violation.
@@ -35,142 +35,151 @@ pub struct Swarm {
 
 /// The totals over all runs.
 #[derive(Default)]
-pub struct Outcome {
+pub struct SwarmSummary {
     /// The number of seeds that ran.
     pub seeds: u64,
     /// The number of seeds that had enough simulated time, calls and faults.
-    pub counted: u64,
+    pub qualified: u64,
     /// The total simulated time.
     pub simulated: Duration,
     /// The number of seeds that violated an invariant.
-    pub violations: u64,
+    pub failed_seeds: u64,
     /// The first run that failed.
-    pub broken: Option<(Wish, Report)>,
+    pub first_failure: Option<(RunOptions, RunReport)>,
     /// Seeds whose second run gave a different trace.
-    pub unequal: Vec<u64>,
+    pub nondeterministic_seeds: Vec<u64>,
     /// The number of seeds that ran twice.
     pub compared: u64,
     /// How often each invariant was checked.
-    pub checked: BTreeMap<Invariant, u64>,
+    pub check_counts: BTreeMap<Invariant, u64>,
     /// How often each kind of fault was injected.
     pub faults: BTreeMap<String, u64>,
     /// For each `buggify!` branch: the runs that enabled it, and how often it was reached and forced.
-    pub rare: BTreeMap<&'static str, (u64, u64, u64)>,
+    pub buggify_counts: BTreeMap<&'static str, (u64, u64, u64)>,
     /// How often each of the three kinds of revocation check ran.
-    pub revocations: [u64; 3],
+    pub revocation_checks: [u64; 3],
     /// The number of keys whose history was too large for the linearizability search.
-    pub gave_up: u64,
+    pub unsearched_keys: u64,
     /// The numbers of answered, refused and unknown calls, and of ceremonies.
     pub calls: (u64, u64, u64, u64),
     /// The numbers of nodes that joined, were promoted, and were retired.
-    pub members: [u64; 3],
+    pub member_changes: [u64; 3],
     /// The numbers of root key rotations, resharings, slot changes and approved calls.
-    pub custody: [u64; 4],
+    pub custody_changes: [u64; 4],
     /// The number of runs with five nodes.
-    pub of_five: u64,
+    pub five_node_runs: u64,
 }
 
-impl Outcome {
+impl SwarmSummary {
     /// True if more seeds must run after the time limit. It gives up if fewer than one seed in four qualifies.
-    fn wants_more(&self, at_least: u64) -> bool {
-        self.counted < at_least && self.seeds < 4 * at_least
+    fn needs_more_seeds(&self, qualified_min: u64) -> bool {
+        self.qualified < qualified_min && self.seeds < 4 * qualified_min
     }
 
     /// The invariants that no run checked on a case that could have failed.
-    pub fn unchecked(&self) -> Vec<Invariant> {
-        Invariant::ALL.into_iter().filter(|p| self.checked.get(p).copied().unwrap_or(0) == 0).collect()
+    pub fn unchecked_invariants(&self) -> Vec<Invariant> {
+        Invariant::ALL.into_iter().filter(|p| self.check_counts.get(p).copied().unwrap_or(0) == 0).collect()
     }
 
-    fn add(&mut self, wish: &Wish, report: Report) {
+    fn add_run(&mut self, options: &RunOptions, report: RunReport) {
         self.seeds += 1;
-        self.counted += u64::from(report.counts());
-        self.simulated += report.lasted;
-        for (invariant, count) in &report.checked {
-            *self.checked.entry(*invariant).or_default() += count;
+        self.qualified += u64::from(report.is_qualifying());
+        self.simulated += report.simulated_time;
+        for (invariant, count) in &report.check_counts {
+            *self.check_counts.entry(*invariant).or_default() += count;
         }
-        for (kind, count) in &report.tally.faults {
+        for (kind, count) in &report.stats.faults {
             *self.faults.entry(kind.to_string()).or_default() += count;
         }
-        for (name, (on, reached, taken)) in &report.rare {
-            let rare = self.rare.entry(name).or_default();
-            *rare = (rare.0 + u64::from(*on), rare.1 + reached, rare.2 + taken);
+        for (name, (on, reached, taken)) in &report.buggify_counts {
+            let totals = self.buggify_counts.entry(name).or_default();
+            *totals = (totals.0 + u64::from(*on), totals.1 + reached, totals.2 + taken);
         }
-        self.revocations.iter_mut().zip(report.revocations).for_each(|(sum, count)| *sum += count);
-        self.gave_up += report.gave_up;
-        self.members.iter_mut().zip(report.tally.members).for_each(|(sum, count)| *sum += count);
-        let Tally { roots, sharings, slots, approved, .. } = report.tally;
-        self.custody.iter_mut().zip([roots, sharings, slots, approved]).for_each(|(sum, count)| *sum += count);
-        self.of_five += u64::from(report.plan.nodes >= 5);
-        let tally = &report.tally;
+        self.revocation_checks.iter_mut().zip(report.revocation_checks).for_each(|(sum, count)| *sum += count);
+        self.unsearched_keys += report.unsearched_keys;
+        self.member_changes.iter_mut().zip(report.stats.member_changes).for_each(|(sum, count)| *sum += count);
+        let RunStats { root_rotations, resharings, slot_changes, approved_calls, .. } = report.stats;
+        self.custody_changes
+            .iter_mut()
+            .zip([root_rotations, resharings, slot_changes, approved_calls])
+            .for_each(|(sum, count)| *sum += count);
+        self.five_node_runs += u64::from(report.plan.nodes >= 5);
+        let stats = &report.stats;
         let calls = &mut self.calls;
         *calls =
-            (calls.0 + tally.answered, calls.1 + tally.refused, calls.2 + tally.unknown, calls.3 + tally.ceremonies);
-        if !report.broken.is_empty() {
-            self.violations += 1;
-            self.broken.get_or_insert((wish.clone(), report));
+            (calls.0 + stats.answered, calls.1 + stats.refused, calls.2 + stats.unknown, calls.3 + stats.ceremonies);
+        if !report.violations.is_empty() {
+            self.failed_seeds += 1;
+            self.first_failure.get_or_insert((options.clone(), report));
         }
     }
 }
 
 /// Runs the seeds, and returns their totals.
-pub fn swarm(plan: &Swarm) -> Outcome {
-    let (outcome, next, start) = (Mutex::new(Outcome::default()), AtomicU64::new(0), Instant::now());
-    let busy: Vec<Mutex<Option<(u64, Instant)>>> = (0..plan.jobs).map(|_| Mutex::new(None)).collect();
+pub fn run_swarm(swarm: &SwarmOptions) -> SwarmSummary {
+    let (summary, next, start) = (Mutex::new(SwarmSummary::default()), AtomicU64::new(0), Instant::now());
+    let running_seeds: Vec<Mutex<Option<(u64, Instant)>>> = (0..swarm.jobs).map(|_| Mutex::new(None)).collect();
     std::thread::scope(|scope| {
-        let workers: Vec<_> =
-            busy.iter().map(|busy| scope.spawn(|| work(plan, &next, start, &outcome, busy))).collect();
+        let workers: Vec<_> = running_seeds
+            .iter()
+            .map(|running_seed| scope.spawn(|| run_worker(swarm, &next, start, &summary, running_seed)))
+            .collect();
         while !workers.iter().all(std::thread::ScopedJoinHandle::is_finished) {
             std::thread::park_timeout(Duration::from_millis(500));
-            busy.iter().for_each(|busy| stop_if_hung(*busy.lock()));
+            running_seeds.iter().for_each(|running_seed| exit_if_hung(*running_seed.lock()));
         }
     });
-    outcome.into_inner()
+    summary.into_inner()
 }
 
-fn work(
-    plan: &Swarm,
+fn run_worker(
+    swarm: &SwarmOptions,
     next: &AtomicU64,
     start: Instant,
-    outcome: &Mutex<Outcome>,
-    busy: &Mutex<Option<(u64, Instant)>>,
+    summary: &Mutex<SwarmSummary>,
+    running_seed: &Mutex<Option<(u64, Instant)>>,
 ) {
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
-        let kept = plan.kept.get(number as usize).copied();
-        if is_over(plan, start, &outcome.lock(), kept.is_some()) {
+        let regression_seed = swarm.regression_seeds.get(number as usize).copied();
+        if should_stop(swarm, start, &summary.lock(), regression_seed.is_some()) {
             return;
         }
-        let seed = kept.unwrap_or_else(|| plan.base + number - plan.kept.len() as u64);
-        let wish = Wish { seed, mutant: plan.mutant, canary: plan.canary, ..Wish::default() };
-        *busy.lock() = Some((seed, Instant::now()));
-        let report = run(&wish);
+        let seed =
+            regression_seed.unwrap_or_else(|| swarm.first_fresh_seed + number - swarm.regression_seeds.len() as u64);
+        let options = RunOptions { seed, mutant: swarm.mutant, canary: swarm.canary, ..RunOptions::default() };
+        *running_seed.lock() = Some((seed, Instant::now()));
+        let report = run(&options);
         // The determinism check takes the first seed, and then fresh ones.
-        let fresh = plan.kept.len() as u64;
-        if plan.twice > 0 && (number == 0 || (fresh..fresh + plan.twice - 1).contains(&number)) {
-            compare(&wish, &report, outcome);
+        let fresh = swarm.regression_seeds.len() as u64;
+        if swarm.determinism_checks > 0
+            && (number == 0 || (fresh..fresh + swarm.determinism_checks - 1).contains(&number))
+        {
+            check_determinism(&options, &report, summary);
         }
-        *busy.lock() = None;
-        outcome.lock().add(&wish, report);
+        *running_seed.lock() = None;
+        summary.lock().add_run(&options, report);
     }
 }
 
-fn is_over(plan: &Swarm, start: Instant, outcome: &Outcome, kept: bool) -> bool {
-    outcome.broken.is_some() || !kept && start.elapsed() > plan.time && !outcome.wants_more(plan.at_least)
+fn should_stop(swarm: &SwarmOptions, start: Instant, summary: &SwarmSummary, is_regression_seed: bool) -> bool {
+    summary.first_failure.is_some()
+        || !is_regression_seed && start.elapsed() > swarm.time_limit && !summary.needs_more_seeds(swarm.qualified_min)
 }
 
-fn compare(wish: &Wish, first: &Report, outcome: &Mutex<Outcome>) {
-    let second = run(wish);
-    let mut outcome = outcome.lock();
-    outcome.compared += 1;
-    if second.digest != first.digest {
-        outcome.unequal.push(wish.seed);
+fn check_determinism(options: &RunOptions, first: &RunReport, summary: &Mutex<SwarmSummary>) {
+    let second = run(options);
+    let mut summary = summary.lock();
+    summary.compared += 1;
+    if second.trace_hash != first.trace_hash {
+        summary.nondeterministic_seeds.push(options.seed);
     }
 }
 
 /// Exits the process if a run hangs, because nothing else can stop its thread.
-fn stop_if_hung(busy: Option<(u64, Instant)>) {
-    if let Some((seed, since)) = busy
-        && since.elapsed() > SEED_WAIT
+fn exit_if_hung(running_seed: Option<(u64, Instant)>) {
+    if let Some((seed, since)) = running_seed
+        && since.elapsed() > SEED_TIMEOUT
     {
         eprintln!("sim: seed {seed} hangs; replay with: make sim SEED={seed}");
         std::process::exit(1);

@@ -3,13 +3,13 @@
 use crate::retention::Retention;
 use clap::{Args, Parser, Subcommand};
 use claviger_client::{Client, Config, ConfigError, Error, Files};
-use claviger_core::lineage::Named;
+use claviger_core::lineage::LineageArg;
 use std::path::PathBuf;
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-const AFTER: &str = "\
+const AFTER_HELP: &str = "\
 A destination is a folder, or a bucket: s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, az://CONTAINER/FOLDER. Its settings and \
 credentials come from the environment, as AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; \
 GOOGLE_APPLICATION_CREDENTIALS; AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY. Another S3 service needs \
@@ -30,7 +30,7 @@ Examples:
 /// Save the state of a Claviger cluster, on a schedule, and read each backup back.
 #[derive(Parser)]
 #[command(name = "claviger-backup", version = claviger_version::VERSION_AND_COMMIT)]
-#[command(after_help = AFTER, max_term_width = 110, arg_required_else_help = true)]
+#[command(after_help = AFTER_HELP, max_term_width = 110, arg_required_else_help = true)]
 pub struct Cli {
     /// What to do.
     #[command(subcommand)]
@@ -41,13 +41,13 @@ pub struct Cli {
 #[derive(Subcommand)]
 pub enum Verb {
     /// Make a backup whenever the newest one is older than --every, until it is stopped.
-    Run(Making),
+    Run(BackupArgs),
     /// Make one backup now.
-    Once(Making),
+    Once(BackupArgs),
     /// List the backups, the oldest first: name and bytes.
     List(BackupLocation),
     /// Copy a backup into a file and check it.
-    Fetch(Fetch),
+    Fetch(FetchArgs),
 }
 
 /// Where backups lie.
@@ -63,41 +63,41 @@ pub struct BackupLocation {
 
 /// How backups are made.
 #[derive(Args)]
-pub struct Making {
+pub struct BackupArgs {
     #[command(flatten)]
     pub place: BackupLocation,
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: BackupConnectionArgs,
     /// The cluster that it must be: its lineage, 64 hexadecimal digits, or the 25 that are read aloud.
     #[arg(long, env = "CLAVIGER_LINEAGE", hide_env_values = true)]
-    pub lineage: Option<Named>,
+    pub lineage: Option<LineageArg>,
     /// How often a backup is made. With `once`: how often that is started, for the alert.
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = interval)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_interval)]
     pub every: Duration,
     /// Keep every backup for so long: days, or as 48h, 26w, 6months. The newest seven always stay. Without --keep and
     /// --keep-daily none is deleted for its age.
-    #[arg(long, value_name = "TIME", value_parser = keep)]
+    #[arg(long, value_name = "TIME", value_parser = parse_keep)]
     keep: Option<Duration>,
     /// Keep the last backup of each day for so long.
-    #[arg(long, value_name = "TIME", value_parser = keep_daily)]
+    #[arg(long, value_name = "TIME", value_parser = parse_keep_daily)]
     keep_daily: Option<Duration>,
     /// Once newer shares open the backups, delete those that only older shares open, after so long.
-    #[arg(long, value_name = "TIME", value_parser = days_or_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_days_or_duration)]
     old_shares: Option<Duration>,
     /// Write metrics for node_exporter into this file, which should end in .prom.
     #[arg(long, value_name = "FILE")]
     pub metrics: Option<PathBuf>,
 }
 
-impl Making {
+impl BackupArgs {
     pub fn retention(&self) -> Retention {
         let days = self.keep_daily.map(|time| time.as_secs().div_ceil(DAY.as_secs()));
         Retention { every: self.keep, days, old_shares: self.old_shares }
     }
 
     /// Reads the certificate again, because it may have been renewed.
-    pub fn client(&self) -> Result<Client, Error> {
-        let Nodes { addr, ca, cert, key_file } = &self.nodes;
+    pub fn new_client(&self) -> Result<Client, Error> {
+        let BackupConnectionArgs { addr, ca, cert, key_file } = &self.nodes;
         let endpoints = if addr.is_empty() { Err(ConfigError::NoAddress) } else { addr.parse() }?;
         let files = Files { ca: ca.clone(), cert: cert.clone(), key: key_file.clone() };
         Client::new(&Config::new(endpoints, files))
@@ -107,7 +107,7 @@ impl Making {
 /// The cluster, and who asks it. The same options and variables as those of `claviger`.
 #[derive(Args)]
 #[command(next_help_heading = "Connection")]
-struct Nodes {
+struct BackupConnectionArgs {
     /// Nodes to ask, as host:port; with several, whichever answers.
     #[arg(long, env = "CLAVIGER_ADDR", hide_env_values = true, value_name = "HOST:PORT,...")]
     addr: String,
@@ -124,7 +124,7 @@ struct Nodes {
 
 /// Which backup, and where to.
 #[derive(Args)]
-pub struct Fetch {
+pub struct FetchArgs {
     /// `latest`, or a name that `list` shows.
     #[arg(value_name = "NAME")]
     pub name: String,
@@ -135,17 +135,17 @@ pub struct Fetch {
     pub out: PathBuf,
     /// The cluster that it must be of: its lineage, 64 hexadecimal digits, or the 25 that are read aloud.
     #[arg(long, env = "CLAVIGER_LINEAGE", hide_env_values = true)]
-    pub lineage: Option<Named>,
+    pub lineage: Option<LineageArg>,
 }
 
 /// At least a minute: each backup reads the whole state.
-fn interval(text: &str) -> Result<Duration, String> {
+fn parse_interval(text: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|e| e.to_string())?;
     if time < Duration::from_secs(60) { Err("wanted a minute or more".into()) } else { Ok(time) }
 }
 
 /// A bare number means days. `m` is refused unless hours or seconds stand beside it: here it means minutes, and to restic months.
-fn days_or_time(text: &str) -> Result<Duration, String> {
+fn parse_days_or_duration(text: &str) -> Result<Duration, String> {
     if let Ok(days) = text.trim().parse::<u32>() {
         return Ok(DAY * days);
     }
@@ -156,8 +156,8 @@ fn days_or_time(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|_| "wanted a number of days, or a time such as 48h, 26w or 6months".into())
 }
 
-fn keep(text: &str) -> Result<Duration, String> {
-    let time = days_or_time(text)?;
+fn parse_keep(text: &str) -> Result<Duration, String> {
+    let time = parse_days_or_duration(text)?;
     if time.is_zero() {
         Err("0 would keep nothing; to keep all backups, leave out --keep and --keep-daily".into())
     } else {
@@ -165,8 +165,8 @@ fn keep(text: &str) -> Result<Duration, String> {
     }
 }
 
-fn keep_daily(text: &str) -> Result<Duration, String> {
-    let time = keep(text)?;
+fn parse_keep_daily(text: &str) -> Result<Duration, String> {
+    let time = parse_keep(text)?;
     if time < DAY { Err("wanted a day or more, such as 35 or 35d".into()) } else { Ok(time) }
 }
 
@@ -176,31 +176,35 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn refuses_times_that_would_delete_backups_by_a_slip() {
+    fn refuses_ambiguous_or_zero_retention_times() {
         for (text, seconds) in
             [("35", 35 * 86_400), ("48h", 48 * 3_600), ("1h30m", 5_400), ("90min", 5_400), ("6M", 6 * 2_630_016)]
         {
-            assert_eq!(keep(text), Ok(Duration::from_secs(seconds)), "{text}");
+            assert_eq!(parse_keep(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
         for (text, advice) in
             [("6m", "months"), ("1y 6m", "months"), ("0", "leave out"), ("0d", "leave out"), ("1d 5", "of days")]
         {
-            assert!(keep(text).unwrap_err().contains(advice) && keep_daily(text).is_err(), "{text}");
+            assert!(parse_keep(text).unwrap_err().contains(advice) && parse_keep_daily(text).is_err(), "{text}");
         }
-        assert!(keep_daily("35sec").is_err() && keep_daily("24h").is_ok() && days_or_time("6m").is_err());
-        assert_eq!(days_or_time("0"), Ok(Duration::ZERO), "backups for old shares may go at once");
+        assert!(
+            parse_keep_daily("35sec").is_err()
+                && parse_keep_daily("24h").is_ok()
+                && parse_days_or_duration("6m").is_err()
+        );
+        assert_eq!(parse_days_or_duration("0"), Ok(Duration::ZERO), "backups for old shares may go at once");
     }
 
     #[test]
-    fn every_example_can_be_typed() {
+    fn every_help_example_parses() {
         Cli::command().debug_assert();
         let nodes = ["--addr", "a:1", "--tls-ca", "ca", "--tls-cert", "cert", "--tls-key", "key"];
-        let examples = AFTER.split_once("Examples:\n").unwrap().1.lines().map(str::split_whitespace);
+        let examples = AFTER_HELP.split_once("Examples:\n").unwrap().1.lines().map(str::split_whitespace);
         for example in examples {
-            let words: Vec<&str> = example.collect();
-            let asks = ["run", "once"].contains(&words[1]);
-            let parsed = Cli::try_parse_from(words.iter().chain(nodes.iter().filter(|_| asks)));
-            assert!(parsed.is_ok(), "{words:?}: {}", parsed.err().unwrap());
+            let args: Vec<&str> = example.collect();
+            let needs_connection = ["run", "once"].contains(&args[1]);
+            let parsed = Cli::try_parse_from(args.iter().chain(nodes.iter().filter(|_| needs_connection)));
+            assert!(parsed.is_ok(), "{args:?}: {}", parsed.err().unwrap());
         }
     }
 }

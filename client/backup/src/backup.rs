@@ -1,13 +1,13 @@
 //! One backup: save the state, check it, upload it, read it back, check it again, delete what is too old.
 
 use crate::destination::Destination;
-use crate::failure::Failure;
+use crate::failure::BackupFailure;
 use crate::name::BackupName;
 use crate::retention::Retention;
 use bytes::Bytes;
 use claviger_client::{Client, SnapshotPieces, v1};
-use claviger_core::lineage::Named;
-use claviger_core::snapshot::file::{FileBroken, FileReader, Inspected};
+use claviger_core::lineage::LineageArg;
+use claviger_core::snapshot::file::{SnapshotFileError, SnapshotFileReader, VerifiedSnapshotFile};
 use futures_util::{Stream, StreamExt};
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -15,9 +15,9 @@ use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 
 /// How long a node may be silent while it sends a snapshot.
-const SILENCE: Duration = Duration::from_secs(60);
+const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-const LOOK: &str = "`claviger operator status` shows which nodes answer";
+const STATUS_HINT: &str = "`claviger operator status` shows which nodes answer";
 
 /// A backup that was uploaded, read back and checked.
 #[derive(Debug)]
@@ -29,27 +29,27 @@ pub struct Backup {
     /// Number of deleted backups.
     pub deleted: usize,
     /// For each backup that is too old and could not be deleted, the reason.
-    pub undeleted: Vec<Failure>,
+    pub undeleted: Vec<BackupFailure>,
     /// True if the bucket keeps versions, so that a deleted backup can still be fetched.
     pub versioned: bool,
 }
 
 /// The pieces of a snapshot as a node sends them. The request is sent when the first piece is wanted.
-pub fn snapshot(client: &Client) -> impl Stream<Item = Result<Bytes, Failure>> + Unpin {
+pub fn stream_snapshot(client: &Client) -> impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin {
     let next = move |pieces: Option<SnapshotPieces>| async move {
         let mut pieces = match pieces {
             Some(pieces) => pieces,
             None => client.save_snapshot().await?,
         };
-        let silent = |_| Failure::at("the snapshot", "the node stopped sending it").next(LOOK);
-        let piece = timeout(SILENCE, pieces.next()).await.map_err(silent)??;
+        let silent = |_| BackupFailure::new("the snapshot", "the node stopped sending it").hint(STATUS_HINT);
+        let piece = timeout(SNAPSHOT_IDLE_TIMEOUT, pieces.next()).await.map_err(silent)??;
         Ok(piece.map(|piece| (piece, Some(pieces))))
     };
     futures_util::stream::try_unfold(None, next).boxed_local()
 }
 
 /// The addresses of the nodes, as a restore needs them in the configuration of the new node.
-pub async fn peers(client: &Client) -> Result<String, Failure> {
+pub async fn fetch_peers_toml(client: &Client) -> Result<String, BackupFailure> {
     let status = client.newest_cluster_status().await?;
     let members = status.nodes.iter().filter(|node| node.wanted() != v1::MemberRole::Retired);
     let lines = members.map(|node| format!("{} = \"{}\"\n", node.node, node.address));
@@ -58,14 +58,15 @@ pub async fn peers(client: &Client) -> Result<String, Failure> {
 
 /// Reads a snapshot to its end. `copy` gets each piece before it is checked. The inner error means that the snapshot is
 /// not valid.
-async fn read(
-    mut pieces: impl Stream<Item = Result<Bytes, Failure>> + Unpin,
+async fn verify_snapshot(
+    mut pieces: impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin,
     mut copy: impl Write,
-) -> Result<Result<Inspected, FileBroken>, Failure> {
-    let mut reader = FileReader::default();
+) -> Result<Result<VerifiedSnapshotFile, SnapshotFileError>, BackupFailure> {
+    let mut reader = SnapshotFileReader::default();
     while let Some(piece) = pieces.next().await {
         let piece = piece?;
-        copy.write_all(&piece).map_err(|e| Failure::at("the snapshot cannot be written to this host's disk", e))?;
+        copy.write_all(&piece)
+            .map_err(|e| BackupFailure::new("the snapshot cannot be written to this host's disk", e))?;
         if let Err(broken) = reader.feed(&piece) {
             return Ok(Err(broken));
         }
@@ -75,101 +76,114 @@ async fn read(
 
 /// Copies a backup, and checks it as `claviger operator snapshot inspect` does. If it is damaged, the error names the
 /// previous backup.
-pub async fn fetch(
-    to: &Destination,
+pub async fn fetch_and_verify(
+    destination: &Destination,
     name: &BackupName,
-    lineage: Option<&Named>,
+    lineage: Option<&LineageArg>,
     copy: impl Write,
-) -> Result<(), Failure> {
-    let damaged = match read(to.get(name).await?, copy).await? {
-        Ok(snapshot) => return check_lineage(&to.place(name), &snapshot, lineage),
-        Err(FileBroken::Newer) => return Err(Failure::at(to.place(name), FileBroken::Newer)),
-        Err(broken) => Failure::at(to.place(name), broken),
+) -> Result<(), BackupFailure> {
+    let damaged = match verify_snapshot(destination.get(name).await?, copy).await? {
+        Ok(snapshot) => return check_lineage(&destination.display_path(name), &snapshot, lineage),
+        Err(SnapshotFileError::Newer) => {
+            return Err(BackupFailure::new(destination.display_path(name), SnapshotFileError::Newer));
+        }
+        Err(broken) => BackupFailure::new(destination.display_path(name), broken),
     };
-    let Ok(backups) = to.list().await else { return Err(damaged.next("`claviger-backup list` shows older backups")) };
-    Err(damaged.next(match backups.iter().rfind(|other| other.name < *name) {
+    let Ok(backups) = destination.list().await else {
+        return Err(damaged.hint("`claviger-backup list` shows older backups"));
+    };
+    Err(damaged.hint(match backups.iter().rfind(|other| other.name < *name) {
         Some(before) => format!("fetch the backup before it, which may lack the newest keys: {}", before.name),
         None => "there is no older backup here; `claviger-backup list` shows all".to_owned(),
     }))
 }
 
-fn check_lineage(place: &str, snapshot: &Inspected, lineage: Option<&Named>) -> Result<(), Failure> {
-    if lineage.is_none_or(|lineage| lineage.is(&snapshot.header.lineage)) {
+fn check_lineage(
+    place: &str,
+    snapshot: &VerifiedSnapshotFile,
+    lineage: Option<&LineageArg>,
+) -> Result<(), BackupFailure> {
+    if lineage.is_none_or(|lineage| lineage.matches(&snapshot.header.lineage)) {
         return Ok(());
     }
     let found = format!("it is of another cluster, whose lineage is {}", snapshot.header.lineage);
-    Err(Failure::at(place, found).next("check --lineage, and that the program asks the right cluster"))
+    Err(BackupFailure::new(place, found).hint("check --lineage, and that the program asks the right cluster"))
 }
 
 /// Uploads a snapshot. Deletes old backups only after the new one was read back and checked.
 ///
 /// # Errors
 /// There is no good new backup.
-pub async fn keep(
-    pieces: impl Stream<Item = Result<Bytes, Failure>> + Unpin,
-    to: &Destination,
-    lineage: Option<&Named>,
+pub async fn store_and_prune(
+    pieces: impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin,
+    destination: &Destination,
+    lineage: Option<&LineageArg>,
     retention: &Retention,
-) -> Result<Backup, Failure> {
-    let (time, stored) = (SystemTime::now(), to.list().await?);
+) -> Result<Backup, BackupFailure> {
+    let (time, stored) = (SystemTime::now(), destination.list().await?);
     let unchecked: BTreeSet<_> = stored.iter().filter(|old| old.unchecked).map(|old| old.name.clone()).collect();
     let before: Vec<_> = stored.into_iter().map(|old| old.name).collect();
     // First into a temporary file: the name depends on the contents, and a slow upload must not hold up the node.
-    let spool = tempfile::tempfile().map_err(|e| Failure::at(std::env::temp_dir().display(), e))?;
-    let sent = read(pieces, &spool).await?.map_err(|broken| Failure::at("the snapshot", broken))?;
+    let spool = tempfile::tempfile().map_err(|e| BackupFailure::new(std::env::temp_dir().display(), e))?;
+    let sent = verify_snapshot(pieces, &spool).await?.map_err(|broken| BackupFailure::new("the snapshot", broken))?;
     check_lineage("the snapshot", &sent, lineage)?;
-    let name = BackupName::of(&sent, time);
+    let name = BackupName::from_snapshot(&sent, time);
     if let Some(other) = before.iter().find(|other| other.cluster != name.cluster) {
-        return Err(Failure::at(to.place(other), "this backup is of another cluster")
-            .next("give each cluster a folder of its own: --to"));
+        return Err(BackupFailure::new(destination.display_path(other), "this backup is of another cluster")
+            .hint("give each cluster a folder of its own: --to"));
     }
-    to.remove_partial_files();
-    let versioned = to.put(&name, &spool).await?;
-    let bytes = read_back(to, &name, &sent).await?;
-    let later = before.iter().filter(|other| other.progress() > name.progress());
-    let later = later.max_by_key(|other| other.progress()).cloned();
-    let mut kept = Backup { name, bytes, later, deleted: 0, undeleted: Vec::new(), versioned };
-    if kept.later.is_none() {
-        for old in retention.expired(&kept.name, &before, &unchecked) {
-            match to.delete(old, unchecked.contains(old)).await {
-                Ok(()) => kept.deleted += 1,
-                Err(failure) => kept.undeleted.push(failure),
+    destination.remove_partial_files();
+    let versioned = destination.put(&name, &spool).await?;
+    let bytes = read_back(destination, &name, &sent).await?;
+    let later = before.iter().filter(|other| other.generation_and_revision() > name.generation_and_revision());
+    let later = later.max_by_key(|other| other.generation_and_revision()).cloned();
+    let mut backup = Backup { name, bytes, later, deleted: 0, undeleted: Vec::new(), versioned };
+    if backup.later.is_none() {
+        for old in retention.expired(&backup.name, &before, &unchecked) {
+            match destination.delete(old, unchecked.contains(old)).await {
+                Ok(()) => backup.deleted += 1,
+                Err(failure) => backup.undeleted.push(failure),
             }
         }
     }
-    Ok(kept)
+    Ok(backup)
 }
 
 /// Reads the uploaded backup back and checks it. Returns its length in bytes.
-async fn read_back(to: &Destination, name: &BackupName, sent: &Inspected) -> Result<u64, Failure> {
+async fn read_back(
+    destination: &Destination,
+    name: &BackupName,
+    sent: &VerifiedSnapshotFile,
+) -> Result<u64, BackupFailure> {
     let mut bytes = 0;
-    let there = async {
-        let pieces = to.get(name).await?;
+    let read_result = async {
+        let pieces = destination.get(name).await?;
         let counted = pieces.inspect(|piece| bytes += piece.as_ref().map_or(0, |piece| piece.len() as u64));
-        read(counted, std::io::sink()).await
+        verify_snapshot(counted, std::io::sink()).await
     };
-    let there = match there.await {
-        Ok(there) => there,
-        Err(unread) => {
+    let verified = match read_result.await {
+        Ok(verified) => verified,
+        Err(failure) => {
             // It stays: it is probably good, and may be the only backup of the newest keys.
-            to.mark_unchecked(name).await.ok(); // only the first failure is reported
-            return Err(Failure {
-                message: format!("uploaded and kept, but not read back: {}", unread.message),
-                ..unread
+            destination.mark_unchecked(name).await.ok(); // only the first failure is reported
+            return Err(BackupFailure {
+                message: format!("uploaded and kept, but not read back: {}", failure.message),
+                ..failure
             });
         }
     };
-    let why = match there {
-        Ok(there) if there.progress.digest == sent.progress.digest => return Ok(bytes),
+    let reason = match verified {
+        Ok(stored) if stored.progress.digest == sent.progress.digest => return Ok(bytes),
         Ok(_) => "it holds another snapshot".to_owned(),
         Err(broken) => broken.to_string(),
     };
-    let next = match to.delete(name, false).await {
+    let next = match destination.delete(name, false).await {
         Ok(()) => "it was deleted there; if it happens again, do not trust that storage",
         Err(_) => {
-            to.mark_unchecked(name).await.ok();
+            destination.mark_unchecked(name).await.ok();
             "delete it there: it is no backup"
         }
     };
-    Err(Failure::at(to.place(name), format!("read back, it is not what was uploaded: {why}")).next(next))
+    Err(BackupFailure::new(destination.display_path(name), format!("read back, it is not what was uploaded: {reason}"))
+        .hint(next))
 }

@@ -1,6 +1,6 @@
 //! The settings of a bucket, from environment variables, and the clients that use them.
 
-use crate::failure::{Failure, refused};
+use crate::failure::{BackupFailure, storage_failure};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use url::Url;
 
 /// Longest silence of a server before it answers, or while it sends an object.
-const SILENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of an upload grows by one second for every this many bytes.
 const UPLOAD_BYTES_PER_SECOND: u64 = 2_000;
 /// Longest time for one request: enough for two parts at once at 10 kB a second.
@@ -23,16 +23,16 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(1_800);
 const RETRIES: usize = 5;
 
 /// Environment variables with credentials. One group is enough, but all its variables must be set.
-type Groups = &'static [&'static [&'static str]];
-const AMAZON: Groups = &[
+type CredentialGroups = &'static [&'static [&'static str]];
+const AMAZON: CredentialGroups = &[
     &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
     &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
     &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", TOKEN_FILE],
 ];
-const GOOGLE: Groups =
+const GOOGLE: CredentialGroups =
     &[&["GOOGLE_APPLICATION_CREDENTIALS"], &["GOOGLE_SERVICE_ACCOUNT"], &["GOOGLE_SERVICE_ACCOUNT_KEY"]];
-const AZURE: Groups = &[
+const AZURE: CredentialGroups = &[
     &["AZURE_STORAGE_ACCOUNT_KEY"],
     &["AZURE_STORAGE_SAS_KEY"],
     &["AZURE_TENANT_ID", "AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET"],
@@ -41,7 +41,7 @@ const AZURE: Groups = &[
 const TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
 const S3_ENDPOINTS: &[&str] = &["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"];
 /// Ends of the names of variables that hold a URL.
-const URLS: &[&str] =
+const URL_SUFFIXES: &[&str] =
     &["_ENDPOINT", "_ENDPOINT_URL", "_URL_S3", "_URL_STS", "_BASE_URL", "_FULL_URI", "_AUTHORITY_HOST"];
 
 /// A client of any of the three clouds.
@@ -66,49 +66,49 @@ pub struct Bucket {
 
 impl Bucket {
     /// `instance_identity`: without credentials, ask the cloud for those of this machine.
-    pub fn new(url: Url, environment: &[(String, String)], instance_identity: bool) -> Result<Bucket, Failure> {
+    pub fn new(url: Url, environment: &[(String, String)], instance_identity: bool) -> Result<Bucket, BackupFailure> {
         let (cloud, folder, credentials, settings) = match ObjectStoreScheme::parse(&url) {
             Ok((ObjectStoreScheme::AmazonS3, folder)) => {
-                (Cloud::Amazon, folder, AMAZON, settings::<AmazonS3ConfigKey>("AWS_", environment))
+                (Cloud::Amazon, folder, AMAZON, settings_from_env::<AmazonS3ConfigKey>("AWS_", environment))
             }
             Ok((ObjectStoreScheme::GoogleCloudStorage, folder)) => {
-                (Cloud::Google, folder, GOOGLE, settings::<GoogleConfigKey>("GOOGLE_", environment))
+                (Cloud::Google, folder, GOOGLE, settings_from_env::<GoogleConfigKey>("GOOGLE_", environment))
             }
             Ok((ObjectStoreScheme::MicrosoftAzure, folder)) => {
-                (Cloud::Azure, folder, AZURE, settings::<AzureConfigKey>("AZURE_", environment))
+                (Cloud::Azure, folder, AZURE, settings_from_env::<AzureConfigKey>("AZURE_", environment))
             }
             _ => {
                 let wanted = "wanted a folder, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
-                return Err(Failure::at(url, wanted)
-                    .next("for another service than Amazon's, give s3://BUCKET/FOLDER and set AWS_ENDPOINT_URL"));
+                return Err(BackupFailure::new(url, wanted)
+                    .hint("for another service than Amazon's, give s3://BUCKET/FOLDER and set AWS_ENDPOINT_URL"));
             }
         };
         let is_complete = |group: &&[&str]| group.iter().all(|name| settings.contains_key(*name));
         if !instance_identity && !credentials.iter().any(is_complete) {
             let groups: Vec<String> = credentials.iter().map(|group| group.join(" with ")).collect();
-            return Err(Failure::at(url, "there are no credentials").next(format!(
+            return Err(BackupFailure::new(url, "there are no credentials").hint(format!(
                 "set {}; or give --instance-identity, if the cloud gives this machine an identity",
                 groups.join(", or ")
             )));
         }
-        check(&settings)?;
+        validate_settings(&settings)?;
         Ok(Bucket { cloud, folder, url, settings })
     }
 
     /// A client that sends up to `upload_bytes` at once; to S3 with a checksum if `checksum`. Does not connect yet.
-    pub fn client(&self, upload_bytes: u64, checksum: bool) -> Result<Arc<dyn BucketClient>, Failure> {
+    pub fn new_client(&self, upload_bytes: u64, checksum: bool) -> Result<Arc<dyn BucketClient>, BackupFailure> {
         // The read timeout runs from the start of a request, so it must cover the upload. TCP notices a dead link sooner.
-        let wait = REQUEST_TIME_MAX.min(SILENCE + Duration::from_secs(upload_bytes / UPLOAD_BYTES_PER_SECOND));
+        let wait = REQUEST_TIME_MAX.min(IDLE_TIMEOUT + Duration::from_secs(upload_bytes / UPLOAD_BYTES_PER_SECOND));
         let options = ClientOptions::new().with_timeout_disabled().with_read_timeout(wait);
         let retry = RetryConfig { max_retries: RETRIES, ..RetryConfig::default() };
         macro_rules! build {
             ($builder:expr) => {{
                 let mut builder = $builder.with_url(self.url.as_str()).with_client_options(options).with_retry(retry);
                 for (name, value) in &self.settings {
-                    let key = name.to_ascii_lowercase().parse().map_err(|e| refused(name, &e))?;
+                    let key = name.to_ascii_lowercase().parse().map_err(|e| storage_failure(name, &e))?;
                     builder = builder.with_config(key, value);
                 }
-                Ok(Arc::new(builder.build().map_err(|e| refused(&self.url, &e))?))
+                Ok(Arc::new(builder.build().map_err(|e| storage_failure(&self.url, &e))?))
             }};
         }
         match self.cloud {
@@ -142,35 +142,36 @@ impl Bucket {
 }
 
 /// The variables that name a `Key`, without the line ends that `echo` and Windows add. Other variables are ignored.
-fn settings<Key: FromStr>(prefix: &str, environment: &[(String, String)]) -> BTreeMap<String, String> {
+fn settings_from_env<Key: FromStr>(prefix: &str, environment: &[(String, String)]) -> BTreeMap<String, String> {
     let is_known = |name: &str| name.starts_with(prefix) && name.to_ascii_lowercase().parse::<Key>().is_ok();
     let set = environment.iter().filter(|(name, value)| is_known(name) && !value.trim().is_empty());
     set.map(|(name, value)| (name.clone(), value.trim().to_owned())).collect()
 }
 
 /// Refuses values that cannot stand in a URL or a header, because `object_store` panics on them. Shows no value.
-fn check(settings: &BTreeMap<String, String>) -> Result<(), Failure> {
+fn validate_settings(settings: &BTreeMap<String, String>) -> Result<(), BackupFailure> {
     let has_endpoint = S3_ENDPOINTS.iter().any(|name| settings.contains_key(*name));
     for (name, value) in settings {
         let is_document = name == "GOOGLE_SERVICE_ACCOUNT_KEY" || name.ends_with("_CERTIFICATE");
         if !is_document && value.contains(char::is_control) {
-            return Err(Failure::at(name, "has a line break or another control character in it")
-                .next("set it to the value alone, on one line"));
+            return Err(BackupFailure::new(name, "has a line break or another control character in it")
+                .hint("set it to the value alone, on one line"));
         }
-        if URLS.iter().any(|end| name.ends_with(end)) && !name.contains("_USE_") && !is_http_url(value) {
-            return Err(Failure::at(name, "is not a URL that starts with https:// or http://")
-                .next("write it as https://HOST or https://HOST:PORT, without quotes"));
+        if URL_SUFFIXES.iter().any(|end| name.ends_with(end)) && !name.contains("_USE_") && !is_http_url(value) {
+            return Err(BackupFailure::new(name, "is not a URL that starts with https:// or http://")
+                .hint("write it as https://HOST or https://HOST:PORT, without quotes"));
         }
         if name.ends_with("_REGION") && !has_endpoint && !value.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
-            return Err(
-                Failure::at(name, "is not the name of a region").next("write it as eu-central-1, without quotes")
-            );
+            return Err(BackupFailure::new(name, "is not the name of a region")
+                .hint("write it as eu-central-1, without quotes"));
         }
     }
     let token_file = settings.get(TOKEN_FILE).filter(|_| !settings.contains_key("AWS_ACCESS_KEY_ID"));
     if token_file.and_then(|file| std::fs::read(file).ok()).is_some_and(|token| token.iter().any(u8::is_ascii_control))
     {
-        return Err(Failure::at(TOKEN_FILE, "the token in this file has a line end").next("write it with `printf %s`"));
+        return Err(
+            BackupFailure::new(TOKEN_FILE, "the token in this file has a line end").hint("write it with `printf %s`")
+        );
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Where backups are stored: a folder or a bucket.
 
 use crate::bucket::{Bucket, BucketClient, Cloud};
-use crate::failure::{Failure, refused};
+use crate::failure::{BackupFailure, storage_failure};
 use crate::name::BackupName;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -35,10 +35,10 @@ pub struct Destination {
     folder: Path,
     /// As it was given, for messages.
     given: String,
-    kind: Kind,
+    kind: DestinationKind,
 }
 
-enum Kind {
+enum DestinationKind {
     /// With the device that it was on when it was opened.
     Folder {
         path: PathBuf,
@@ -62,26 +62,32 @@ pub struct StoredBackup {
 impl Destination {
     /// Opens `to`: a path, or a URL such as `s3://bucket/folder`. Does not connect yet. `environment` has the settings
     /// and credentials of a cloud. `instance_identity`: without credentials, ask the cloud for those of this machine.
-    pub fn open(to: &str, environment: &[(String, String)], instance_identity: bool) -> Result<Destination, Failure> {
-        let Some(url) = Url::parse(to).ok().filter(|_| to.contains("://")) else { return Destination::folder(to, to) };
+    pub fn open(
+        to: &str,
+        environment: &[(String, String)],
+        instance_identity: bool,
+    ) -> Result<Destination, BackupFailure> {
+        let Some(url) = Url::parse(to).ok().filter(|_| to.contains("://")) else {
+            return Destination::open_folder(to, to);
+        };
         if url.scheme() == "file" {
-            let path = url.to_file_path().map_err(|()| Failure::at(to, "wanted file:///PATH"))?;
-            return Destination::folder(to, path);
+            let path = url.to_file_path().map_err(|()| BackupFailure::new(to, "wanted file:///PATH"))?;
+            return Destination::open_folder(to, path);
         }
         let bucket = Box::new(Bucket::new(url, environment, instance_identity)?);
-        let client = bucket.client(0, false)?;
+        let client = bucket.new_client(0, false)?;
         Ok(Destination {
             store: client.clone(),
             folder: bucket.folder.clone(),
             given: to.trim_end().trim_end_matches('/').into(),
-            kind: Kind::Bucket { bucket, client },
+            kind: DestinationKind::Bucket { bucket, client },
         })
     }
 
     /// The folder must exist: if its disk is not mounted, a new folder would be on another disk.
-    fn folder(given: &str, path: impl AsRef<std::path::Path>) -> Result<Destination, Failure> {
-        let kind = Kind::Folder { path: path.as_ref().to_owned(), device: device_of(given, path.as_ref())? };
-        let store = LocalFileSystem::new_with_prefix(path).map_err(|e| refused(given, &e))?.with_fsync(true);
+    fn open_folder(given: &str, path: impl AsRef<std::path::Path>) -> Result<Destination, BackupFailure> {
+        let kind = DestinationKind::Folder { path: path.as_ref().to_owned(), device: device_id(given, path.as_ref())? };
+        let store = LocalFileSystem::new_with_prefix(path).map_err(|e| storage_failure(given, &e))?.with_fsync(true);
         Ok(Destination {
             store: Arc::new(store),
             folder: Path::default(),
@@ -91,31 +97,31 @@ impl Destination {
     }
 
     /// Fails if a folder has vanished since it was opened: `object_store` would make it again, on the wrong disk.
-    fn check_in_place(&self) -> Result<(), Failure> {
-        let Kind::Folder { path, device } = &self.kind else { return Ok(()) };
+    fn check_folder_mounted(&self) -> Result<(), BackupFailure> {
+        let DestinationKind::Folder { path, device } = &self.kind else { return Ok(()) };
         // A disk that was mounted again may have another number, but it has the file of earlier backups.
-        if device_of(&self.given, path)? != *device && !path.join(PEERS).exists() {
-            return Err(Failure::at(&self.given, "is now on another disk, which has no backups")
-                .next("mount the disk that has them; or start the program again, to use this one"));
+        if device_id(&self.given, path)? != *device && !path.join(PEERS).exists() {
+            return Err(BackupFailure::new(&self.given, "is now on another disk, which has no backups")
+                .hint("mount the disk that has them; or start the program again, to use this one"));
         }
         Ok(())
     }
 
     /// The place of a backup, for messages.
-    pub fn place(&self, name: impl std::fmt::Display) -> String {
+    pub fn display_path(&self, name: impl std::fmt::Display) -> String {
         format!("{}/{name}", self.given)
     }
 
     /// All backups, the oldest first.
-    pub async fn list(&self) -> Result<Vec<StoredBackup>, Failure> {
-        self.check_in_place()?;
+    pub async fn list(&self) -> Result<Vec<StoredBackup>, BackupFailure> {
+        self.check_folder_mounted()?;
         let files: BTreeMap<String, u64> = match &self.kind {
-            Kind::Folder { path, .. } => {
-                let files = files_in(path).map_err(|e| refused(&self.given, &e))?;
+            DestinationKind::Folder { path, .. } => {
+                let files = list_files(path).map_err(|e| storage_failure(&self.given, &e))?;
                 files.into_iter().map(|(name, file)| (name, file.len())).collect()
             }
-            Kind::Bucket { bucket, client } => {
-                let objects = bucket.list(&**client).await.map_err(|e| refused(&self.given, &e))?;
+            DestinationKind::Bucket { bucket, client } => {
+                let objects = bucket.list(&**client).await.map_err(|e| storage_failure(&self.given, &e))?;
                 objects.iter().filter_map(|object| Some((object.location.filename()?.into(), object.size))).collect()
             }
         };
@@ -131,8 +137,8 @@ impl Destination {
     /// Removes what crashed uploads left in a folder: `object_store` writes to `NAME#1`, and then renames it. It cannot
     /// list the unfinished uploads of a bucket.
     pub fn remove_partial_files(&self) {
-        let Kind::Folder { path, .. } = &self.kind else { return };
-        for (name, file) in files_in(path).unwrap_or_default() {
+        let DestinationKind::Folder { path, .. } = &self.kind else { return };
+        for (name, file) in list_files(path).unwrap_or_default() {
             let is_ours = name.split_once('#').is_some_and(|(name, number)| {
                 number.parse::<u32>().is_ok() && (name == PEERS || name.parse::<BackupName>().is_ok())
             });
@@ -144,44 +150,47 @@ impl Destination {
     }
 
     /// Uploads a file. The backup becomes visible only when it is complete. True if the bucket keeps versions.
-    pub async fn put(&self, name: &BackupName, file: &File) -> Result<bool, Failure> {
-        let bytes = file.metadata().map_err(|e| Failure::at("the snapshot on this host", e))?.len();
+    pub async fn put(&self, name: &BackupName, file: &File) -> Result<bool, BackupFailure> {
+        let bytes = file.metadata().map_err(|e| BackupFailure::new("the snapshot on this host", e))?.len();
         let put = self.upload(&name.to_string(), file, bytes).await?;
         // Google gives a version to every object, the others only if the bucket keeps versions.
-        let tells = matches!(&self.kind, Kind::Bucket { bucket, .. } if bucket.cloud != Cloud::Google);
-        Ok(tells && put.version.is_some_and(|version| version != "null"))
+        let reports_versioning =
+            matches!(&self.kind, DestinationKind::Bucket { bucket, .. } if bucket.cloud != Cloud::Google);
+        Ok(reports_versioning && put.version.is_some_and(|version| version != "null"))
     }
 
     /// S3 requires a checksum in a bucket with Object Lock, and some other services refuse one: they get a second try.
-    async fn upload(&self, name: &str, mut file: impl Read + Seek, bytes: u64) -> Result<PutResult, Failure> {
-        self.check_in_place()?;
-        let Kind::Bucket { bucket, .. } = &self.kind else { return self.send(&*self.store, name, file, bytes).await };
+    async fn upload(&self, name: &str, mut file: impl Read + Seek, bytes: u64) -> Result<PutResult, BackupFailure> {
+        self.check_folder_mounted()?;
+        let DestinationKind::Bucket { bucket, .. } = &self.kind else {
+            return self.put_object(&*self.store, name, file, bytes).await;
+        };
         let at_once = bytes.min((PART_BYTES * PARTS_AT_ONCE) as u64);
-        let refuses_checksum = |failure: &Failure| {
-            let cause = failure.message.trim_start_matches(&self.place(name)).to_ascii_lowercase();
+        let refuses_checksum = |failure: &BackupFailure| {
+            let cause = failure.message.trim_start_matches(&self.display_path(name)).to_ascii_lowercase();
             bucket.cloud == Cloud::Amazon && CHECKSUM_REFUSALS.iter().any(|word| cause.contains(word))
         };
-        match self.send(&*bucket.client(at_once, true)?, name, &mut file, bytes).await {
+        match self.put_object(&*bucket.new_client(at_once, true)?, name, &mut file, bytes).await {
             Err(failure) if refuses_checksum(&failure) => {
-                self.send(&*bucket.client(at_once, false)?, name, file, bytes).await
+                self.put_object(&*bucket.new_client(at_once, false)?, name, file, bytes).await
             }
             sent => sent,
         }
     }
 
-    async fn send(
+    async fn put_object(
         &self,
         store: &dyn ObjectStore,
         name: &str,
         mut file: impl Read + Seek,
         bytes: u64,
-    ) -> Result<PutResult, Failure> {
-        let failed = |e: object_store::Error| refused(self.place(name), &e);
-        let unread = |e: io::Error| Failure::at("the snapshot on this host", e);
-        file.rewind().map_err(unread)?;
+    ) -> Result<PutResult, BackupFailure> {
+        let failed = |e: object_store::Error| storage_failure(self.display_path(name), &e);
+        let read_error = |e: io::Error| BackupFailure::new("the snapshot on this host", e);
+        file.rewind().map_err(read_error)?;
         let mut next_part = || {
             let mut part = Vec::new();
-            (&mut file).take(PART_BYTES as u64).read_to_end(&mut part).map(|_| part).map_err(unread)
+            (&mut file).take(PART_BYTES as u64).read_to_end(&mut part).map(|_| part).map_err(read_error)
         };
         let path = self.folder.clone().join(name);
         if bytes <= PART_BYTES as u64 {
@@ -203,44 +212,50 @@ impl Destination {
     }
 
     /// Notes beside a backup that it was not read back.
-    pub async fn mark_unchecked(&self, name: &BackupName) -> Result<(), Failure> {
+    pub async fn mark_unchecked(&self, name: &BackupName) -> Result<(), BackupFailure> {
         self.put_text(&name.unchecked_marker(), "The backup of this name was uploaded, but not read back.\n").await
     }
 
-    async fn put_text(&self, name: &str, text: &str) -> Result<(), Failure> {
+    async fn put_text(&self, name: &str, text: &str) -> Result<(), BackupFailure> {
         self.upload(name, io::Cursor::new(text), text.len() as u64).await.map(drop)
     }
 
-    pub async fn get(&self, name: &BackupName) -> Result<impl Stream<Item = Result<Bytes, Failure>> + Unpin, Failure> {
-        let place = self.place(name);
-        let object =
-            self.store.get(&self.folder.clone().join(name.to_string())).await.map_err(|e| refused(&place, &e))?;
-        Ok(object.into_stream().map_err(move |e| refused(&place, &e)).boxed())
+    pub async fn get(
+        &self,
+        name: &BackupName,
+    ) -> Result<impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin, BackupFailure> {
+        let place = self.display_path(name);
+        let object = self
+            .store
+            .get(&self.folder.clone().join(name.to_string()))
+            .await
+            .map_err(|e| storage_failure(&place, &e))?;
+        Ok(object.into_stream().map_err(move |e| storage_failure(&place, &e)).boxed())
     }
 
     /// Deletes a backup, and then its marker.
-    pub async fn delete(&self, name: &BackupName, unchecked: bool) -> Result<(), Failure> {
+    pub async fn delete(&self, name: &BackupName, unchecked: bool) -> Result<(), BackupFailure> {
         for file in [name.to_string()].into_iter().chain(unchecked.then(|| name.unchecked_marker())) {
             let deleted = self.store.delete(&self.folder.clone().join(file.as_str())).await;
-            deleted.map_err(|e| refused(self.place(&file), &e))?;
+            deleted.map_err(|e| storage_failure(self.display_path(&file), &e))?;
         }
         Ok(())
     }
 
     /// Saves the addresses of the nodes, in place of the earlier ones.
-    pub async fn put_peers(&self, peers: String) -> Result<(), Failure> {
+    pub async fn put_peers(&self, peers: String) -> Result<(), BackupFailure> {
         self.put_text(PEERS, &peers).await
     }
 
     /// The addresses of the nodes when the last backup was made, if they are known.
-    pub async fn peers(&self) -> Option<String> {
+    pub async fn get_peers(&self) -> Option<String> {
         let bytes = self.store.get(&self.folder.clone().join(PEERS)).await.ok()?.bytes().await.ok()?;
         String::from_utf8(bytes.into()).ok()
     }
 }
 
 /// The files in a folder that may be ours. The listing of `object_store` fails at any file whose name it cannot hold.
-fn files_in(folder: &std::path::Path) -> io::Result<Vec<(String, fs::Metadata)>> {
+fn list_files(folder: &std::path::Path) -> io::Result<Vec<(String, fs::Metadata)>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {
         let Ok(name) = entry?.file_name().into_string() else { continue };
@@ -253,8 +268,9 @@ fn files_in(folder: &std::path::Path) -> io::Result<Vec<(String, fs::Metadata)>>
     Ok(files)
 }
 
-fn device_of(given: &str, folder: &std::path::Path) -> Result<u64, Failure> {
+fn device_id(given: &str, folder: &std::path::Path) -> Result<u64, BackupFailure> {
     let found = folder.metadata().ok().filter(std::fs::Metadata::is_dir);
-    let missing = || Failure::at(given, "there is no such folder").next("create it, or mount the disk that has it");
+    let missing =
+        || BackupFailure::new(given, "there is no such folder").hint("create it, or mount the disk that has it");
     found.map(|folder| folder.dev()).ok_or_else(missing)
 }

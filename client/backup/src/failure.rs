@@ -5,35 +5,35 @@ use std::fmt;
 
 /// An error message for people.
 #[derive(Debug)]
-pub struct Failure {
+pub struct BackupFailure {
     /// What went wrong, and where.
     pub message: String,
     /// What to do about it.
-    pub next: Option<String>,
+    pub hint: Option<String>,
 }
 
-impl Failure {
+impl BackupFailure {
     /// A failure at a place: a file, an object, a destination.
-    pub fn at(place: impl fmt::Display, cause: impl fmt::Display) -> Failure {
-        Failure { message: format!("{place}: {cause}"), next: None }
+    pub fn new(place: impl fmt::Display, cause: impl fmt::Display) -> BackupFailure {
+        BackupFailure { message: format!("{place}: {cause}"), hint: None }
     }
 
     #[must_use]
-    pub fn next(self, next: impl Into<String>) -> Failure {
-        Failure { next: Some(next.into()), ..self }
+    pub fn hint(self, hint: impl Into<String>) -> BackupFailure {
+        BackupFailure { hint: Some(hint.into()), ..self }
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for BackupFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "claviger-backup: {}", self.message)?;
-        self.next.iter().try_for_each(|next| write!(f, "\n  next: {next}"))
+        self.hint.iter().try_for_each(|hint| write!(f, "\n  next: {hint}"))
     }
 }
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        let next = match &error {
+impl From<Error> for BackupFailure {
+    fn from(error: Error) -> BackupFailure {
+        let hint = match &error {
             Error::Denied { .. } => {
                 "an administrator lets it save snapshots: `claviger role set URI --kind auditor`; `claviger cert show FILE` shows the URI"
             }
@@ -47,14 +47,14 @@ impl From<Error> for Failure {
             }
             Error::Refused { .. } | Error::Broken { .. } => "the log of the node that answered says more",
         };
-        Failure { message: error.to_string(), next: None }.next(next)
+        BackupFailure { message: error.to_string(), hint: None }.hint(hint)
     }
 }
 
 /// An error of an object store or a folder.
 ///
 /// Shows only the code and the message of a service's response: the rest may contain a signed URL.
-pub fn refused(place: impl fmt::Display, error: &(dyn std::error::Error + 'static)) -> Failure {
+pub fn storage_failure(place: impl fmt::Display, error: &(dyn std::error::Error + 'static)) -> BackupFailure {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;
@@ -63,16 +63,18 @@ pub fn refused(place: impl fmt::Display, error: &(dyn std::error::Error + 'stati
     if let Some(object_store::Error::InvalidPath { source }) = error.downcast_ref() {
         text = source.to_string().replace(char::is_control, "?"); // only this error has the name of the object
     }
-    let said =
-        |tag: &str| text.split_once(&format!("<{tag}>"))?.1.split_once(&format!("</{tag}>")).map(|(said, _)| said);
-    let code = said("Code").unwrap_or_default();
-    let message = match (code, said("Message")) {
+    let xml_text = |tag: &str| {
+        text.split_once(&format!("<{tag}>"))?.1.split_once(&format!("</{tag}>")).map(|(content, _)| content)
+    };
+    let code = xml_text("Code").unwrap_or_default();
+    let message = match (code, xml_text("Message")) {
         ("", _) => text.lines().next().unwrap_or_default().to_owned(),
         (code, None) => code.to_owned(),
         (code, Some(message)) => format!("{code}: {message}"),
     };
     let hint = HINTS.iter().find(|(words, _)| words.iter().any(|word| text.contains(word)));
-    Failure::at(place, message).next(hint.map_or("check --to and the way there, then try again", |(_, hint)| hint))
+    BackupFailure::new(place, message)
+        .hint(hint.map_or("check --to and the way there, then try again", |(_, hint)| hint))
 }
 
 /// Words in an error, and what to do about it; the first match counts. The text decides, because the errors of a list

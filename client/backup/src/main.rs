@@ -8,21 +8,21 @@ mod backup;
 mod bucket;
 mod destination;
 mod failure;
+#[cfg(test)]
+mod fake_s3;
 mod metrics;
 mod name;
 mod retention;
 #[cfg(test)]
-mod storage;
-#[cfg(test)]
 mod tests;
 
-use args::{BackupLocation, Cli, Fetch, Making, Verb};
+use args::{BackupArgs, BackupLocation, Cli, FetchArgs, Verb};
 use backup::Backup;
 use clap::{CommandFactory, FromArgMatches};
 use claviger_host::variables;
 use destination::Destination;
-use failure::Failure;
-use metrics::Metrics;
+use failure::BackupFailure;
+use metrics::BackupMetrics;
 use name::BackupName;
 use std::io::Write;
 use std::process::ExitCode;
@@ -32,10 +32,10 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Exit code if the new backup is good, but an older one has a later state.
 const EXIT_WENT_BACK: u8 = 4;
 /// Longest wait of `run` after a failure.
-const RETRY: Duration = Duration::from_secs(300);
+const RETRY_WAIT_MAX: Duration = Duration::from_secs(300);
 
 fn main() -> ExitCode {
-    let matches = variables::without_empty(Cli::command()).try_get_matches();
+    let matches = variables::ignore_empty(Cli::command()).try_get_matches();
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(usage) => {
@@ -43,156 +43,176 @@ fn main() -> ExitCode {
             return ExitCode::from(u8::from(usage.use_stderr()));
         }
     };
-    let ended = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let ended = ended.map_err(|e| Failure::at("this host", e)).and_then(|runtime| runtime.block_on(run(cli.verb)));
-    ended.unwrap_or_else(|failure| {
-        warn(&failure);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let result =
+        runtime.map_err(|e| BackupFailure::new("this host", e)).and_then(|runtime| runtime.block_on(run(cli.verb)));
+    result.unwrap_or_else(|failure| {
+        print_failure(&failure);
         ExitCode::FAILURE
     })
 }
 
-async fn run(verb: Verb) -> Result<ExitCode, Failure> {
+async fn run(verb: Verb) -> Result<ExitCode, BackupFailure> {
     match verb {
-        Verb::Run(making) => keep_making(&making).await,
-        Verb::Once(making) => {
-            let made = make(&making, &open(&making.place)?).await?;
-            Ok(made.later.map_or(ExitCode::SUCCESS, |_| ExitCode::from(EXIT_WENT_BACK)))
+        Verb::Run(args) => run_on_schedule(&args).await,
+        Verb::Once(args) => {
+            let backup = make_backup(&args, &open_destination(&args.place)?).await?;
+            Ok(backup.later.map_or(ExitCode::SUCCESS, |_| ExitCode::from(EXIT_WENT_BACK)))
         }
-        Verb::List(place) => {
-            let backups = open(&place)?.list().await?;
-            backups.iter().for_each(|backup| say(&format!("{}  {}", backup.name, backup.bytes)));
+        Verb::List(location) => {
+            let backups = open_destination(&location)?.list().await?;
+            backups.iter().for_each(|backup| print_line(&format!("{}  {}", backup.name, backup.bytes)));
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Fetch(wanted) => fetch(&wanted).await,
+        Verb::Fetch(args) => fetch_to_file(&args).await,
     }
 }
 
-fn open(place: &BackupLocation) -> Result<Destination, Failure> {
+fn open_destination(location: &BackupLocation) -> Result<Destination, BackupFailure> {
     // Values that are not UTF-8 belong to other programs.
-    let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
+    let to_utf8 = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
     };
-    Destination::open(&place.to, &std::env::vars_os().filter_map(text).collect::<Vec<_>>(), place.instance_identity)
+    Destination::open(
+        &location.to,
+        &std::env::vars_os().filter_map(to_utf8).collect::<Vec<_>>(),
+        location.instance_identity,
+    )
 }
 
 /// Makes backups until a signal ends the program. A backup that is under way is finished first.
-async fn keep_making(making: &Making) -> Result<ExitCode, Failure> {
-    let to = open(&making.place)?;
-    let unheard = |e| Failure::at("signals", e);
-    let (mut end, mut interrupt) =
-        (signal(SignalKind::terminate()).map_err(unheard)?, signal(SignalKind::interrupt()).map_err(unheard)?);
+async fn run_on_schedule(args: &BackupArgs) -> Result<ExitCode, BackupFailure> {
+    let destination = open_destination(&args.place)?;
+    let signal_error = |e| BackupFailure::new("signals", e);
+    let (mut terminate, mut interrupt) = (
+        signal(SignalKind::terminate()).map_err(signal_error)?,
+        signal(SignalKind::interrupt()).map_err(signal_error)?,
+    );
     // The age of the newest backup decides, because the program may be restarted often.
-    let newest = to.list().await.unwrap_or_default().into_iter().rfind(|backup| !backup.unchecked);
+    let newest = destination.list().await.unwrap_or_default().into_iter().rfind(|backup| !backup.unchecked);
     let age = newest.and_then(|backup| SystemTime::now().duration_since(backup.name.time()).ok());
-    let mut wait = age.map_or(Duration::ZERO, |age| making.every.saturating_sub(age));
+    let mut wait = age.map_or(Duration::ZERO, |age| args.every.saturating_sub(age));
     loop {
         tokio::select! {
             biased;
-            _ = end.recv() => return Ok(ExitCode::SUCCESS),
+            _ = terminate.recv() => return Ok(ExitCode::SUCCESS),
             _ = interrupt.recv() => return Ok(ExitCode::SUCCESS),
             () = tokio::time::sleep(wait) => {}
         }
         let started = tokio::time::Instant::now();
-        wait = match make(making, &to).await {
-            Ok(_) => making.every.saturating_sub(started.elapsed()),
+        wait = match make_backup(args, &destination).await {
+            Ok(_) => args.every.saturating_sub(started.elapsed()),
             Err(failure) => {
-                warn(&failure);
-                making.every.min(RETRY)
+                print_failure(&failure);
+                args.every.min(RETRY_WAIT_MAX)
             }
         };
     }
 }
 
 /// Makes one backup, and reports it.
-async fn make(making: &Making, to: &Destination) -> Result<Backup, Failure> {
-    let made = async {
-        let client = making.client()?;
-        let made = backup::keep(backup::snapshot(&client), to, making.lineage.as_ref(), &making.retention()).await?;
+async fn make_backup(args: &BackupArgs, destination: &Destination) -> Result<Backup, BackupFailure> {
+    let backup = async {
+        let client = args.new_client()?;
+        let backup = backup::store_and_prune(
+            backup::stream_snapshot(&client),
+            destination,
+            args.lineage.as_ref(),
+            &args.retention(),
+        )
+        .await?;
         // The backup is good even without the addresses.
-        if let Err(failure) = async { to.put_peers(backup::peers(&client).await?).await }.await {
-            warn(&failure);
+        if let Err(failure) = async { destination.put_peers(backup::fetch_peers_toml(&client).await?).await }.await {
+            print_failure(&failure);
         }
-        Ok(made)
+        Ok(backup)
     }
     .await;
-    if let Some(file) = &making.metrics {
-        Metrics::update(file, &making.place.to, making.every, made.as_ref()).unwrap_or_else(|failure| warn(&failure));
+    if let Some(file) = &args.metrics {
+        BackupMetrics::update_file(file, &args.place.to, args.every, backup.as_ref())
+            .unwrap_or_else(|failure| print_failure(&failure));
     }
-    let made = made?;
-    say(&format!(
+    let backup = backup?;
+    print_line(&format!(
         "{}: {} bytes, read back and checked; {} older deleted",
-        to.place(&made.name),
-        made.bytes,
-        made.deleted
+        destination.display_path(&backup.name),
+        backup.bytes,
+        backup.deleted
     ));
-    if let Some(first) = made.undeleted.first() {
-        let message = format!("old backups that could not be deleted: {}. {}", made.undeleted.len(), first.message);
-        warn(&Failure { message, next: first.next.clone() });
+    if let Some(first) = backup.undeleted.first() {
+        let message = format!("old backups that could not be deleted: {}. {}", backup.undeleted.len(), first.message);
+        print_failure(&BackupFailure { message, hint: first.hint.clone() });
     }
-    if made.versioned && making.retention().deletes() {
-        let why = "keeps versions, so a deleted backup can still be fetched, and old shares still open it";
-        warn(
-            &Failure::at(&making.place.to, why)
-                .next("give the bucket a lifecycle rule that expires noncurrent versions"),
+    if backup.versioned && args.retention().has_rules() {
+        let reason = "keeps versions, so a deleted backup can still be fetched, and old shares still open it";
+        print_failure(
+            &BackupFailure::new(&args.place.to, reason)
+                .hint("give the bucket a lifecycle rule that expires noncurrent versions"),
         );
     }
-    if let Some(later) = &made.later {
-        let why = format!(
+    if let Some(later) = &backup.later {
+        let reason = format!(
             "is of a later state than this one: {}. The cluster went back in time; nothing was deleted",
-            made.name
+            backup.name
         );
-        warn(&Failure::at(to.place(later), why).next("find out why; then move the later backups to another folder"));
+        print_failure(
+            &BackupFailure::new(destination.display_path(later), reason)
+                .hint("find out why; then move the later backups to another folder"),
+        );
     }
-    Ok(made)
+    Ok(backup)
 }
 
 /// Copies a backup into a file, which appears only when it is complete and checked.
-async fn fetch(wanted: &Fetch) -> Result<ExitCode, Failure> {
-    let (to, out) = (open(&wanted.place)?, &wanted.out);
-    let name = match &wanted.name[..] {
-        "latest" => latest(&to, &wanted.place.to).await?,
-        name => name.parse().map_err(|why| Failure::at(name, why).next("`claviger-backup list` shows the names"))?,
+async fn fetch_to_file(args: &FetchArgs) -> Result<ExitCode, BackupFailure> {
+    let (destination, out) = (open_destination(&args.place)?, &args.out);
+    let name = match &args.name[..] {
+        "latest" => latest_backup(&destination, &args.place.to).await?,
+        name => name
+            .parse()
+            .map_err(|error| BackupFailure::new(name, error).hint("`claviger-backup list` shows the names"))?,
     };
     if out.symlink_metadata().is_ok() {
-        return Err(Failure::at(out.display(), "exists already").next("choose another place"));
+        return Err(BackupFailure::new(out.display(), "exists already").hint("choose another place"));
     }
-    let failed = |e: std::io::Error| Failure::at(out.display(), e);
+    let failed = |e: std::io::Error| BackupFailure::new(out.display(), e);
     let folder = out.parent().filter(|folder| !folder.as_os_str().is_empty());
     let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(".".as_ref())).map_err(failed)?;
-    backup::fetch(&to, &name, wanted.lineage.as_ref(), &mut file).await?;
+    backup::fetch_and_verify(&destination, &name, args.lineage.as_ref(), &mut file).await?;
     file.as_file().sync_all().map_err(failed)?;
     file.persist_noclobber(out).map_err(|e| failed(e.error))?;
-    say(&format!("{}: {name}, checked", out.display()));
-    if let Some(peers) = to.peers().await {
-        say(&format!(
+    print_line(&format!("{}: {name}, checked", out.display()));
+    if let Some(peers) = destination.get_peers().await {
+        print_line(&format!(
             "The nodes listened here; a restore needs it in the new node's configuration:\n{}",
             peers.trim_end()
         ));
     }
-    say("next: `claviger operator snapshot restore`, as the runbook nothing-left says");
+    print_line("next: `claviger operator snapshot restore`, as the runbook nothing-left says");
     Ok(ExitCode::SUCCESS)
 }
 
 /// The last backup. Refuses if an earlier one has a later state.
-async fn latest(to: &Destination, given: &str) -> Result<BackupName, Failure> {
-    let mut backups = to.list().await?;
-    let last = backups.pop().ok_or_else(|| Failure::at(given, "there is no backup"))?.name;
-    match backups.into_iter().map(|backup| backup.name).max_by_key(BackupName::progress) {
-        Some(other) if other.progress() > last.progress() => {
-            let why = format!(
+async fn latest_backup(destination: &Destination, given: &str) -> Result<BackupName, BackupFailure> {
+    let mut backups = destination.list().await?;
+    let last = backups.pop().ok_or_else(|| BackupFailure::new(given, "there is no backup"))?.name;
+    match backups.into_iter().map(|backup| backup.name).max_by_key(BackupName::generation_and_revision) {
+        Some(other) if other.generation_and_revision() > last.generation_and_revision() => {
+            let reason = format!(
                 "is the last backup, but {other} is of a later state: the cluster went back in time, or a clock was wrong"
             );
-            Err(Failure::at(to.place(&last), why).next("name the one that you want in place of `latest`"))
+            Err(BackupFailure::new(destination.display_path(&last), reason)
+                .hint("name the one that you want in place of `latest`"))
         }
         _ => Ok(last),
     }
 }
 
 /// Writes a line to standard output, which may be closed.
-fn say(line: &str) {
+fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{line}");
 }
 
-fn warn(failure: &Failure) {
+fn print_failure(failure: &BackupFailure) {
     let _ = writeln!(std::io::stderr().lock(), "{failure}");
 }

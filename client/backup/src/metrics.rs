@@ -1,7 +1,7 @@
 //! Metrics of the last backups, as a file for the textfile collector of node_exporter. `docs/metrics.md` lists them.
 
 use crate::backup::Backup;
-use crate::failure::Failure;
+use crate::failure::BackupFailure;
 use std::fmt::Write;
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The values. They are read back from the file, so they survive a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Metrics {
+pub struct BackupMetrics {
     last_success: u64,
     bytes: u64,
     revision: u64,
@@ -19,12 +19,12 @@ pub struct Metrics {
     interval: u64,
 }
 
-impl Metrics {
+impl BackupMetrics {
     /// Name, type, description and value of each metric.
     fn rows(&mut self) -> [(&'static str, &'static str, &'static str, &mut u64); 7] {
-        let said = "When the newest good backup was made";
+        let help = "When the newest good backup was made";
         [
-            ("claviger_backup_last_success_timestamp_seconds", "gauge", said, &mut self.last_success),
+            ("claviger_backup_last_success_timestamp_seconds", "gauge", help, &mut self.last_success),
             ("claviger_backup_last_success_bytes", "gauge", "Its length", &mut self.bytes),
             ("claviger_backup_last_success_revision", "gauge", "The revision of the state in it", &mut self.revision),
             ("claviger_backup_failures_total", "counter", "Backups that failed", &mut self.failures),
@@ -35,28 +35,33 @@ impl Metrics {
     }
 
     /// Records the outcome of a backup. `to` is its destination, which distinguishes the backups of one host.
-    pub fn update(file: &Path, to: &str, interval: Duration, came: Result<&Backup, &Failure>) -> Result<(), Failure> {
+    pub fn update_file(
+        file: &Path,
+        to: &str,
+        interval: Duration,
+        result: Result<&Backup, &BackupFailure>,
+    ) -> Result<(), BackupFailure> {
         let before = fs::read_to_string(file).unwrap_or_default();
-        let mut metrics = Metrics::read(&before);
+        let mut metrics = BackupMetrics::parse(&before);
         metrics.interval = interval.as_secs();
-        match came {
+        match result {
             Err(_) => metrics.failures += 1,
-            Ok(made) => {
+            Ok(backup) => {
                 (metrics.last_success, metrics.bytes, metrics.revision) =
-                    (made.name.seconds, made.bytes, made.name.revision);
-                metrics.undeleted = made.undeleted.len() as u64;
-                metrics.went_back = made.later.is_some().into();
+                    (backup.name.seconds, backup.bytes, backup.name.revision);
+                metrics.undeleted = backup.undeleted.len() as u64;
+                metrics.went_back = backup.later.is_some().into();
             }
         }
         // The collector reads every file that ends in .prom, even a half-written one.
         let new = file.with_extension("new");
-        fs::write(&new, metrics.text(to))
+        fs::write(&new, metrics.render(to))
             .and_then(|()| fs::rename(&new, file))
-            .map_err(|e| Failure::at(file.display(), e))
+            .map_err(|e| BackupFailure::new(file.display(), e))
     }
 
-    fn read(text: &str) -> Metrics {
-        let mut metrics = Metrics::default();
+    fn parse(text: &str) -> BackupMetrics {
+        let mut metrics = BackupMetrics::default();
         for (name, _, _, value) in metrics.rows() {
             let line = text.lines().find(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with('{')));
             *value = line.and_then(|line| line.rsplit_once(' ')?.1.parse().ok()).unwrap_or(0);
@@ -64,7 +69,7 @@ impl Metrics {
         metrics
     }
 
-    fn text(mut self, to: &str) -> String {
+    fn render(mut self, to: &str) -> String {
         let (mut text, to) = (String::new(), to.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
         for (name, kind, help, value) in self.rows() {
             let _ = writeln!(text, "# HELP {name} {help}.\n# TYPE {name} {kind}\n{name}{{to=\"{to}\"}} {value}"); // a string accepts all
@@ -80,24 +85,24 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_failure_is_counted_and_the_last_good_backup_remembered() {
+    fn metrics_count_failure_and_keep_last_success() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("claviger.prom");
         let name: BackupName = "2027-01-03T04-00-00Z.c8d2c5f0a.g1.r123456.s2.snapshot".parse().unwrap();
-        let made = Backup {
+        let backup = Backup {
             name: name.clone(),
             bytes: 600,
             later: Some(name),
             deleted: 0,
-            undeleted: vec![Failure::at("old", "denied")],
+            undeleted: vec![BackupFailure::new("old", "denied")],
             versioned: false,
         };
-        let (hour, failure) = (Duration::from_secs(3_600), Failure::at("x", "y"));
-        Metrics::update(&file, "/a \"b\"", hour, Ok(&made)).unwrap();
-        Metrics::update(&file, "/a \"b\"", hour, Err(&failure)).unwrap();
+        let (hour, failure) = (Duration::from_secs(3_600), BackupFailure::new("x", "y"));
+        BackupMetrics::update_file(&file, "/a \"b\"", hour, Ok(&backup)).unwrap();
+        BackupMetrics::update_file(&file, "/a \"b\"", hour, Err(&failure)).unwrap();
         let text = fs::read_to_string(&file).unwrap();
         assert!(text.contains("\nclaviger_backup_last_success_bytes{to=\"/a \\\"b\\\"\"} 600\n"), "{text}");
-        let expected = Metrics {
+        let expected = BackupMetrics {
             last_success: 1_798_948_800,
             bytes: 600,
             revision: 123_456,
@@ -106,17 +111,17 @@ mod tests {
             went_back: 1,
             interval: 3_600,
         };
-        assert_eq!(Metrics::read(&text), expected);
+        assert_eq!(BackupMetrics::parse(&text), expected);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing is left beside it");
     }
 
     #[test]
-    fn every_metric_is_on_the_page() {
+    fn every_metric_is_documented() {
         let page = include_str!("../../../docs/metrics.md");
         let rows = page.lines().filter_map(|line| line.strip_prefix("| `claviger_backup_")?.split_once("` | "));
         let listed: BTreeSet<_> = rows.map(|(name, rest)| (name, rest.split(' ').next().unwrap_or_default())).collect();
-        let mut metrics = Metrics::default();
-        let told = metrics.rows().map(|(name, kind, ..)| (name.strip_prefix("claviger_backup_").unwrap(), kind));
-        assert_eq!(listed, BTreeSet::from(told));
+        let mut metrics = BackupMetrics::default();
+        let exported = metrics.rows().map(|(name, kind, ..)| (name.strip_prefix("claviger_backup_").unwrap(), kind));
+        assert_eq!(listed, BTreeSet::from(exported));
     }
 }

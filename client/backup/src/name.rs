@@ -1,7 +1,7 @@
 //! The names of backups. A name contains everything that a schedule, a retention rule or a person needs to know.
 
 use claviger_core::name::Lineage;
-use claviger_core::snapshot::file::Inspected;
+use claviger_core::snapshot::file::VerifiedSnapshotFile;
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -28,12 +28,12 @@ pub struct BackupName {
 
 impl BackupName {
     /// The name of a snapshot that was requested at `time`.
-    pub fn of(snapshot: &Inspected, time: SystemTime) -> BackupName {
+    pub fn from_snapshot(snapshot: &VerifiedSnapshotFile, time: SystemTime) -> BackupName {
         BackupName {
             seconds: time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
-            cluster: cluster(&snapshot.header.lineage),
+            cluster: lineage_prefix(&snapshot.header.lineage),
             generation: snapshot.header.generation,
-            revision: snapshot.header.sequence,
+            revision: snapshot.header.revision,
             share_epoch: snapshot.custodians.as_ref().map_or(0, |set| set.epoch.into()),
         }
     }
@@ -48,13 +48,13 @@ impl BackupName {
     }
 
     /// Increases with every change and every recovery of a cluster.
-    pub fn progress(&self) -> (u64, u64) {
+    pub fn generation_and_revision(&self) -> (u64, u64) {
         (self.generation, self.revision)
     }
 }
 
 /// The digits of a lineage that stand in the names of backups.
-fn cluster(lineage: &Lineage) -> String {
+fn lineage_prefix(lineage: &Lineage) -> String {
     lineage.to_string()[..CLUSTER_DIGITS].to_owned()
 }
 
@@ -69,11 +69,11 @@ impl fmt::Display for BackupName {
 impl FromStr for BackupName {
     type Err = &'static str;
     fn from_str(text: &str) -> Result<BackupName, &'static str> {
-        read(text).filter(|name| name.to_string() == text).ok_or("it is not the name of a backup")
+        parse_name(text).filter(|name| name.to_string() == text).ok_or("it is not the name of a backup")
     }
 }
 
-fn read(text: &str) -> Option<BackupName> {
+fn parse_name(text: &str) -> Option<BackupName> {
     let (time, rest) = text.split_at_checked(TIME_BYTES)?;
     let (date, clock) = time.split_at_checked("2027-01-03T".len())?;
     let time = humantime::parse_rfc3339(&format!("{date}{}", clock.replace('-', ":"))).ok()?;
@@ -93,10 +93,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_read_as_it_was_written_and_sorts_by_time() {
+    fn name_round_trips_and_sorts_by_time() {
         let text = "2027-01-03T04-00-00Z.c8d2c5f0a.g1.r123456.s2.snapshot";
         let name: BackupName = text.parse().unwrap();
-        assert_eq!((name.cluster.as_str(), name.progress(), name.share_epoch), ("8d2c5f0a", (1, 123_456), 2));
+        assert_eq!(
+            (name.cluster.as_str(), name.generation_and_revision(), name.share_epoch),
+            ("8d2c5f0a", (1, 123_456), 2)
+        );
         assert_eq!(name.to_string(), text);
         assert!(name < "2027-01-03T05-00-00Z.c00000000.g1.r1.s1.snapshot".parse().unwrap());
     }

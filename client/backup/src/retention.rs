@@ -32,71 +32,74 @@ impl Retention {
     /// day.
     pub fn expired<'a>(
         &self,
-        made: &BackupName,
+        new_backup: &BackupName,
         all: &'a [BackupName],
         unchecked: &BTreeSet<BackupName>,
     ) -> Vec<&'a BackupName> {
         let checked: BTreeSet<&BackupName> =
-            all.iter().filter(|name| *name < made && !unchecked.contains(name)).collect();
+            all.iter().filter(|name| *name < new_backup && !unchecked.contains(name)).collect();
         let seventh = checked.into_iter().nth_back(NEWEST_KEPT - 2); // the new backup is the first
-        let mut expired = self.beyond_the_rules(made, all, unchecked);
-        expired
-            .retain(|name| seventh.is_some_and(|seventh| *name < seventh) || self.outlived_its_shares(name, made, all));
+        let mut expired = self.not_kept_by_rules(new_backup, all, unchecked);
+        expired.retain(|name| {
+            seventh.is_some_and(|seventh| *name < seventh) || self.is_old_shares_expired(name, new_backup, all)
+        });
         expired
     }
 
-    pub fn deletes(&self) -> bool {
+    pub fn has_rules(&self) -> bool {
         self.every.is_some() || self.days.is_some() || self.old_shares.is_some()
     }
 
-    fn beyond_the_rules<'a>(
+    fn not_kept_by_rules<'a>(
         &self,
-        made: &BackupName,
+        new_backup: &BackupName,
         all: &'a [BackupName],
         unchecked: &BTreeSet<BackupName>,
     ) -> Vec<&'a BackupName> {
-        let age = |name: &BackupName| made.seconds - name.seconds;
-        let last_of_days = self.last_of_days(made, all, unchecked);
-        let lost = around_falls(made, all);
-        let earlier = all.iter().filter(|name| name.seconds <= made.seconds && *name != made && !lost.contains(name));
-        let goes = |name: &&BackupName| {
+        let age = |name: &BackupName| new_backup.seconds - name.seconds;
+        let last_of_days = self.daily_backups(new_backup, all, unchecked);
+        let lost = backups_around_rollbacks(new_backup, all);
+        let earlier =
+            all.iter().filter(|name| name.seconds <= new_backup.seconds && *name != new_backup && !lost.contains(name));
+        let is_expired = |name: &&BackupName| {
             let kept = self.every.is_some_and(|every| age(name) <= every.as_secs()) || last_of_days.contains(name);
-            let ruled = self.every.is_some() || self.days.is_some();
-            (ruled && !kept) || self.outlived_its_shares(name, made, all)
+            let has_age_rule = self.every.is_some() || self.days.is_some();
+            (has_age_rule && !kept) || self.is_old_shares_expired(name, new_backup, all)
         };
-        earlier.filter(goes).collect()
+        earlier.filter(is_expired).collect()
     }
 
     /// The last backup of each of the last days that have one.
-    fn last_of_days<'a>(
+    fn daily_backups<'a>(
         &self,
-        made: &'a BackupName,
+        new_backup: &'a BackupName,
         all: &'a [BackupName],
         unchecked: &BTreeSet<BackupName>,
     ) -> BTreeSet<&'a BackupName> {
-        let mut names: Vec<_> = all.iter().filter(|name| name.seconds <= made.seconds).chain([made]).collect();
+        let mut names: Vec<_> =
+            all.iter().filter(|name| name.seconds <= new_backup.seconds).chain([new_backup]).collect();
         names.sort_unstable_by_key(|name| Reverse((name.seconds / DAY_SECONDS, !unchecked.contains(*name), *name)));
         names.dedup_by_key(|name| name.seconds / DAY_SECONDS);
         names.into_iter().take(self.days.unwrap_or(0).try_into().unwrap_or(usize::MAX)).collect()
     }
 
     /// True if newer shares open `new_backup`, and the first backup for newer shares is old enough.
-    fn outlived_its_shares(&self, name: &BackupName, made: &BackupName, all: &[BackupName]) -> bool {
-        let newer = |other: &&BackupName| other.share_epoch > name.share_epoch && other.seconds <= made.seconds;
+    fn is_old_shares_expired(&self, name: &BackupName, new_backup: &BackupName, all: &[BackupName]) -> bool {
+        let newer = |other: &&BackupName| other.share_epoch > name.share_epoch && other.seconds <= new_backup.seconds;
         let first = all.iter().filter(newer).map(|other| other.seconds).min();
-        made.share_epoch > name.share_epoch
-            && first.zip(self.old_shares).is_some_and(|(first, week)| made.seconds - first >= week.as_secs())
+        new_backup.share_epoch > name.share_epoch
+            && first.zip(self.old_shares).is_some_and(|(first, week)| new_backup.seconds - first >= week.as_secs())
     }
 }
 
 /// For each time that the cluster went back to an earlier state: the last backup before, and the first one after, which
 /// proves it.
-fn around_falls<'a>(made: &'a BackupName, all: &'a [BackupName]) -> BTreeSet<&'a BackupName> {
-    let mut names: Vec<_> = all.iter().chain([made]).collect();
+fn backups_around_rollbacks<'a>(new_backup: &'a BackupName, all: &'a [BackupName]) -> BTreeSet<&'a BackupName> {
+    let mut names: Vec<_> = all.iter().chain([new_backup]).collect();
     names.sort_unstable();
-    let falls =
+    let rollbacks =
         names.windows(2).filter(|pair| pair[0].generation != pair[1].generation || pair[0].revision > pair[1].revision);
-    falls.flatten().copied().collect()
+    rollbacks.flatten().copied().collect()
 }
 
 #[cfg(test)]
@@ -111,20 +114,20 @@ mod tests {
     }
 
     /// A backup that was made this many hours before noon, for shares of this epoch.
-    fn made_before(hours: u64, share_epoch: u64) -> BackupName {
+    fn backup_hours_ago(hours: u64, share_epoch: u64) -> BackupName {
         let revision = 1_000_000 - hours;
         BackupName { seconds: NOON - hours * HOUR, cluster: "8d2c5f0a".into(), generation: 1, revision, share_epoch }
     }
 
     /// Which of the backups made these hours before noon are deleted.
-    fn gone(rules: Retention, hours: &[u64], epoch: impl Fn(u64) -> u64) -> Vec<u64> {
-        let all: Vec<_> = hours.iter().map(|hours| made_before(*hours, epoch(*hours))).collect();
-        let gone = rules.expired(&made_before(0, epoch(0)), &all, &BTreeSet::new());
+    fn expired_hours(rules: Retention, hours: &[u64], epoch: impl Fn(u64) -> u64) -> Vec<u64> {
+        let all: Vec<_> = hours.iter().map(|hours| backup_hours_ago(*hours, epoch(*hours))).collect();
+        let gone = rules.expired(&backup_hours_ago(0, epoch(0)), &all, &BTreeSet::new());
         gone.into_iter().map(|name| (NOON - name.seconds) / HOUR).collect()
     }
 
     #[test]
-    fn each_rule_lets_these_go() {
+    fn each_rule_expires_the_expected_backups() {
         let all = [100, 90, 61, 60, 37, 36, 13, 12, 11, 2, 1, 0];
         let none = Retention::default();
         for (rules, expected) in [
@@ -137,39 +140,46 @@ mod tests {
             // The newest seven stay.
             (Retention { every: hours(1), ..none }, &[100, 90, 61, 60, 37]),
         ] {
-            assert_eq!(gone(rules, &all, |_| 1), expected, "{rules:?}");
+            assert_eq!(expired_hours(rules, &all, |_| 1), expected, "{rules:?}");
         }
     }
 
     #[test]
-    fn a_backup_that_was_not_read_back_is_not_the_one_of_its_day() {
-        let all = [15, 14, 13, 6, 5, 4, 3, 2, 1].map(|hours| made_before(hours, 1));
+    fn unchecked_backup_does_not_count_as_daily_backup() {
+        let all = [15, 14, 13, 6, 5, 4, 3, 2, 1].map(|hours| backup_hours_ago(hours, 1));
         let rules = Retention { days: Some(2), ..Retention::default() };
-        assert_eq!(rules.expired(&made_before(0, 1), &all, &[all[2].clone()].into()), [&all[0], &all[2]]);
+        assert_eq!(rules.expired(&backup_hours_ago(0, 1), &all, &[all[2].clone()].into()), [&all[0], &all[2]]);
     }
 
     #[test]
-    fn what_old_shares_open_goes_once_the_new_ones_have_opened_backups_for_a_while() {
+    fn backups_for_old_shares_expire_after_grace_period() {
         let rules = Retention { every: hours(1_000), days: None, old_shares: hours(24) };
         let new_since = |since: u64| move |hours: u64| if hours <= since { 2 } else { 1 };
-        assert!(gone(rules, &[40, 30, 20, 10, 0], new_since(20)).is_empty());
-        assert_eq!(gone(rules, &[40, 30, 24, 10, 0], new_since(24)), [40, 30]);
+        assert!(expired_hours(rules, &[40, 30, 20, 10, 0], new_since(20)).is_empty());
+        assert_eq!(expired_hours(rules, &[40, 30, 24, 10, 0], new_since(24)), [40, 30]);
         let without = Retention { old_shares: None, ..rules };
-        assert!(gone(without, &[40, 30, 24, 10, 0], new_since(24)).is_empty());
+        assert!(expired_hours(without, &[40, 30, 24, 10, 0], new_since(24)).is_empty());
         // After a restore, older shares are valid again. The backups for newer shares contain changes that the cluster
         // lost.
-        assert!(gone(rules, &[40, 30, 24, 10, 0], |hours| if hours > 20 { 2 } else { 1 }).is_empty());
+        assert!(expired_hours(rules, &[40, 30, 24, 10, 0], |hours| if hours > 20 { 2 } else { 1 }).is_empty());
     }
 
     #[test]
-    fn the_last_backup_before_a_cluster_went_back_stays() {
+    fn last_backup_before_a_rollback_is_kept() {
         let rules = Retention { every: hours(1), days: Some(1), old_shares: hours(24) };
-        let at = |hours: u64, generation, revision| BackupName { generation, revision, ..made_before(hours, 1) };
-        let made = BackupName { share_epoch: 2, ..at(0, 2, 90) };
+        let at = |hours: u64, generation, revision| BackupName { generation, revision, ..backup_hours_ago(hours, 1) };
+        let new_backup = BackupName { share_epoch: 2, ..at(0, 2, 90) };
         // Old disks came back 60 hours ago. 40 hours ago custodians let an old survivor recover the cluster.
-        let all =
-            [at(80, 1, 10), at(70, 1, 50), at(60, 1, 20), at(50, 1, 60), at(40, 2, 55), at(30, 2, 70), made.clone()];
-        let gone = rules.beyond_the_rules(&made, &all, &BTreeSet::new());
+        let all = [
+            at(80, 1, 10),
+            at(70, 1, 50),
+            at(60, 1, 20),
+            at(50, 1, 60),
+            at(40, 2, 55),
+            at(30, 2, 70),
+            new_backup.clone(),
+        ];
+        let gone = rules.not_kept_by_rules(&new_backup, &all, &BTreeSet::new());
         assert_eq!(gone, [&all[0], &all[5]]);
     }
 
@@ -178,14 +188,14 @@ mod tests {
         let rules = Retention { every: hours(48), days: Some(35), old_shares: hours(168) };
         let year = 365 * 24;
         let daily: Vec<u64> = (0..30).map(|day| year + day * 24).collect();
-        assert!(gone(rules, &daily, |_| 1).is_empty());
+        assert!(expired_hours(rules, &daily, |_| 1).is_empty());
         let hourly: Vec<u64> = (72..80).collect();
-        let after_a_pause = gone(Retention { every: hours(48), ..Retention::default() }, &hourly, |_| 1);
+        let after_a_pause = expired_hours(Retention { every: hours(48), ..Retention::default() }, &hourly, |_| 1);
         assert_eq!(after_a_pause, [78, 79]);
-        let ahead = BackupName { seconds: NOON + 365 * DAY_SECONDS, ..made_before(0, 1) };
+        let ahead = BackupName { seconds: NOON + 365 * DAY_SECONDS, ..backup_hours_ago(0, 1) };
         let rules = Retention { every: hours(1), ..Retention::default() };
         assert!(
-            rules.expired(&made_before(0, 1), &[ahead, made_before(0, 1)], &BTreeSet::new()).is_empty(),
+            rules.expired(&backup_hours_ago(0, 1), &[ahead, backup_hours_ago(0, 1)], &BTreeSet::new()).is_empty(),
             "one from the future stays"
         );
     }

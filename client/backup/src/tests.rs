@@ -2,12 +2,12 @@
 
 use crate::backup::{self, Backup};
 use crate::destination::{Destination, PART_BYTES};
-use crate::failure::{Failure, refused};
+use crate::failure::{BackupFailure, storage_failure};
+use crate::fake_s3::{FakeResponse, FakeS3};
 use crate::name::BackupName;
 use crate::retention::Retention;
-use crate::storage::{Answer, Storage};
 use bytes::Bytes;
-use claviger_core::lineage::Named;
+use claviger_core::lineage::LineageArg;
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime};
 
 /// A snapshot that the first release saved.
-fn released() -> Vec<u8> {
+fn released_snapshot() -> Vec<u8> {
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/compat/format-1/cluster.tar.gz");
     let unpacked = Command::new("tar").args(["-xzOf", archive, "cluster/after.snapshot"]).output().unwrap();
     assert!(unpacked.status.success());
@@ -26,34 +26,34 @@ fn released() -> Vec<u8> {
 }
 
 /// A snapshot as a node sends it.
-fn sent(file: &[u8]) -> impl futures_util::Stream<Item = Result<Bytes, Failure>> + Unpin {
+fn snapshot_stream(file: &[u8]) -> impl futures_util::Stream<Item = Result<Bytes, BackupFailure>> + Unpin {
     futures_util::stream::iter(file.chunks(100_000).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect::<Vec<_>>())
 }
 
-async fn keep(file: &[u8], to: &Destination) -> Result<Backup, Failure> {
+async fn store_backup(file: &[u8], to: &Destination) -> Result<Backup, BackupFailure> {
     let retention = Retention { every: Some(Duration::from_secs(3_600)), ..Retention::default() };
-    backup::keep(sent(file), to, None, &retention).await
+    backup::store_and_prune(snapshot_stream(file), to, None, &retention).await
 }
 
-fn said(failure: &Failure) -> String {
+fn failure_text(failure: &BackupFailure) -> String {
     failure.to_string()
 }
 
 #[tokio::test]
-async fn a_backup_lies_in_the_folder_as_it_was_sent_and_old_ones_go() {
+async fn folder_stores_backup_unchanged_and_prunes_old_ones() {
     let folder = tempfile::tempdir().unwrap();
     let to = Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap();
-    let file = released();
-    let made = keep(&file, &to).await.unwrap();
-    assert_eq!((made.bytes, made.deleted, made.later), (file.len() as u64, 0, None));
-    assert_eq!(fs::read(folder.path().join(made.name.to_string())).unwrap(), file);
-    assert!(SystemTime::now().duration_since(made.name.time()).unwrap() < Duration::from_secs(60));
+    let file = released_snapshot();
+    let stored = store_backup(&file, &to).await.unwrap();
+    assert_eq!((stored.bytes, stored.deleted, stored.later), (file.len() as u64, 0, None));
+    assert_eq!(fs::read(folder.path().join(stored.name.to_string())).unwrap(), file);
+    assert!(SystemTime::now().duration_since(stored.name.time()).unwrap() < Duration::from_secs(60));
 
-    fs::remove_file(folder.path().join(made.name.to_string())).unwrap();
-    let old = |hours: u64| BackupName { seconds: made.name.seconds - hours * 3_600, ..made.name.clone() };
+    fs::remove_file(folder.path().join(stored.name.to_string())).unwrap();
+    let old = |hours: u64| BackupName { seconds: stored.name.seconds - hours * 3_600, ..stored.name.clone() };
     (2..=8).for_each(|hours| fs::write(folder.path().join(old(hours).to_string()), "").unwrap());
     fs::write(folder.path().join("letter.txt"), "no backup").unwrap();
-    let again = keep(&file, &to).await.unwrap();
+    let again = store_backup(&file, &to).await.unwrap();
     assert_eq!(again.deleted, 1);
     let left = to.list().await.unwrap();
     assert_eq!((left.len(), &left[0].name, &left[6].name, left[6].bytes), (7, &old(7), &again.name, file.len() as u64));
@@ -64,45 +64,49 @@ async fn a_backup_lies_in_the_folder_as_it_was_sent_and_old_ones_go() {
 async fn refuses_a_snapshot_that_is_cut_off_flipped_newer_or_of_another_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let to = Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap();
-    let file = released();
+    let file = released_snapshot();
     let (mut flipped, mut newer) = (file.clone(), file.clone());
     flipped[200_000] ^= 1;
     newer[9] = 2;
     for (spoilt, why) in [(&file[..300_000], "ends too early"), (&flipped, "was changed"), (&newer, "a newer release")]
     {
-        let failure = keep(spoilt, &to).await.unwrap_err();
-        assert!(said(&failure).contains(why), "{failure}");
+        let failure = store_backup(spoilt, &to).await.unwrap_err();
+        assert!(failure_text(&failure).contains(why), "{failure}");
     }
-    let other: Named = "00000 00000 00000 00000 00000".parse().unwrap();
-    let failure = backup::keep(sent(&file), &to, Some(&other), &Retention::default()).await.unwrap_err();
-    assert!(said(&failure).contains("of another cluster"), "{failure}");
+    let other: LineageArg = "00000 00000 00000 00000 00000".parse().unwrap();
+    let failure =
+        backup::store_and_prune(snapshot_stream(&file), &to, Some(&other), &Retention::default()).await.unwrap_err();
+    assert!(failure_text(&failure).contains("of another cluster"), "{failure}");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "nothing was written there");
-    keep(&file, &to).await.unwrap();
+    store_backup(&file, &to).await.unwrap();
 }
 
 #[tokio::test]
-async fn nothing_is_deleted_where_another_cluster_or_a_later_state_lies() {
+async fn nothing_is_pruned_beside_foreign_or_later_backups() {
     let folder = tempfile::tempdir().unwrap();
     let to = Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap();
-    let file = released();
-    let first = keep(&file, &to).await.unwrap().name;
+    let file = released_snapshot();
+    let first = store_backup(&file, &to).await.unwrap().name;
     let foreign = "2020-01-03T04-00-00Z.c00000000.g1.r1.s1.snapshot";
     fs::write(folder.path().join(foreign), "").unwrap();
-    let failure = keep(&file, &to).await.unwrap_err();
-    assert!(said(&failure).contains(foreign) && said(&failure).contains("another cluster"), "{failure}");
+    let failure = store_backup(&file, &to).await.unwrap_err();
+    assert!(
+        failure_text(&failure).contains(foreign) && failure_text(&failure).contains("another cluster"),
+        "{failure}"
+    );
     fs::remove_file(folder.path().join(foreign)).unwrap();
 
     let later = BackupName { seconds: first.seconds - 7_200, revision: first.revision + 1, ..first };
     fs::write(folder.path().join(later.to_string()), "").unwrap();
-    let made = keep(&file, &to).await.unwrap();
-    assert_eq!((made.deleted, made.later), (0, Some(later)));
+    let stored = store_backup(&file, &to).await.unwrap();
+    assert_eq!((stored.deleted, stored.later), (0, Some(later)));
 }
 
 #[test]
 fn refuses_destinations_that_are_not_there_or_have_no_credentials() {
     let refused = |to: &str, environment: &[(&str, &str)]| {
         let environment: Vec<_> = environment.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-        Destination::open(to, &environment, false).err().map(|failure| said(&failure)).unwrap_or_default()
+        Destination::open(to, &environment, false).err().map(|failure| failure_text(&failure)).unwrap_or_default()
     };
     for (to, why) in [
         ("/no/such/folder", "there is no such folder"),
@@ -121,12 +125,12 @@ fn refuses_destinations_that_are_not_there_or_have_no_credentials() {
     assert_eq!(refused("az://container/backups", &azure), "");
 }
 
-fn bucket(storage: &Storage) -> Destination {
-    bucket_with(storage, &[]).unwrap()
+fn open_bucket(storage: &FakeS3) -> Destination {
+    open_bucket_with(storage, &[]).unwrap()
 }
 
 /// `changed` replace the usual settings.
-fn bucket_with(storage: &Storage, changed: &[(&str, &str)]) -> Result<Destination, Failure> {
+fn open_bucket_with(storage: &FakeS3, changed: &[(&str, &str)]) -> Result<Destination, BackupFailure> {
     let usual = [
         ("AWS_ACCESS_KEY_ID", "id"),
         ("AWS_SECRET_ACCESS_KEY", "secret"),
@@ -142,17 +146,17 @@ fn hours_before(name: &BackupName, hours: u64) -> BackupName {
 }
 
 #[tokio::test]
-async fn a_bucket_holds_the_backup_and_gives_it_back() {
-    let storage = Storage::start(|_| Answer::Good);
-    let (file, to) = (released(), bucket(&storage));
-    let made = keep(&file, &to).await.unwrap();
-    assert_eq!(made.bytes, file.len() as u64);
-    assert_eq!(storage.object().unwrap(), file);
+async fn bucket_stores_backup_unchanged() {
+    let storage = FakeS3::start(|_| FakeResponse::Good);
+    let (file, to) = (released_snapshot(), open_bucket(&storage));
+    let stored = store_backup(&file, &to).await.unwrap();
+    assert_eq!(stored.bytes, file.len() as u64);
+    assert_eq!(storage.first_backup().unwrap(), file);
 }
 
 #[tokio::test]
 async fn refuses_a_bucket_that_is_forbidden_full_or_wants_newer_credentials() {
-    let file = released();
+    let file = released_snapshot();
     for (request, status, code, next) in [
         ("GET /bucket?", 403, "AccessDenied", "list, write and read there"),
         ("PUT /bucket/backups/", 403, "AccessDenied", "list, write and read there"),
@@ -162,38 +166,43 @@ async fn refuses_a_bucket_that_is_forbidden_full_or_wants_newer_credentials() {
         ("GET /bucket?", 400, "AuthorizationHeaderMalformed", "AWS_REGION"),
         ("GET /bucket?", 404, "NoSuchBucket", "check --to"),
     ] {
-        let storage = Storage::start(move |line| match line.starts_with(request) {
-            true => Answer::Refusal(status, code),
-            false => Answer::Good,
+        let storage = FakeS3::start(move |line| match line.starts_with(request) {
+            true => FakeResponse::Refusal(status, code),
+            false => FakeResponse::Good,
         });
-        let failure = keep(&file, &bucket(&storage)).await.unwrap_err();
-        let said = said(&failure);
-        assert!(said.contains(&format!("{code}: no")) && said.contains(next), "{said}");
-        assert!(!said.contains("secret") && !said.contains("Signature"), "{said}");
-        assert!(storage.object().is_none(), "{request}: nothing appears there");
+        let failure = store_backup(&file, &open_bucket(&storage)).await.unwrap_err();
+        let text = failure_text(&failure);
+        assert!(text.contains(&format!("{code}: no")) && text.contains(next), "{text}");
+        assert!(!text.contains("secret") && !text.contains("Signature"), "{text}");
+        assert!(storage.first_backup().is_none(), "{request}: nothing appears there");
     }
 }
 
 #[tokio::test]
-async fn refuses_a_bucket_that_is_gone_in_the_middle_or_gives_back_something_else() {
-    let file = released();
-    let storage = Storage::start(|line| if line.starts_with("PUT ") { Answer::Gone } else { Answer::Good });
-    let failure = keep(&file, &bucket(&storage)).await.unwrap_err();
-    assert!(said(&failure).contains("check --to and the way there"), "{failure}");
-    assert!(storage.object().is_none());
+async fn refuses_a_bucket_that_disconnects_or_corrupts_the_backup() {
+    let file = released_snapshot();
+    let storage = FakeS3::start(|line| if line.starts_with("PUT ") { FakeResponse::Gone } else { FakeResponse::Good });
+    let failure = store_backup(&file, &open_bucket(&storage)).await.unwrap_err();
+    assert!(failure_text(&failure).contains("check --to and the way there"), "{failure}");
+    assert!(storage.first_backup().is_none());
 
-    let storage = Storage::start(|line| if line.starts_with("GET /bucket/") { Answer::Flipped } else { Answer::Good });
-    let failure = keep(&file, &bucket(&storage)).await.unwrap_err();
-    assert!(said(&failure).contains("read back, it is not what was uploaded"), "{failure}");
-    assert!(storage.object().is_none(), "it was deleted there");
+    let storage =
+        FakeS3::start(|line| if line.starts_with("GET /bucket/") { FakeResponse::Flipped } else { FakeResponse::Good });
+    let failure = store_backup(&file, &open_bucket(&storage)).await.unwrap_err();
+    assert!(failure_text(&failure).contains("read back, it is not what was uploaded"), "{failure}");
+    assert!(storage.first_backup().is_none(), "it was deleted there");
 }
 
 #[tokio::test]
 async fn refuses_a_bucket_that_is_too_slow() {
-    let storage = Storage::start(|line| if line.starts_with("PUT ") { Answer::Silent } else { Answer::Good });
-    let failure = keep(&released(), &bucket_with(&storage, &[("AWS_READ_TIMEOUT", "1s")]).unwrap()).await.unwrap_err();
-    assert!(said(&failure).contains("too slow"), "{failure}");
-    assert!(storage.object().is_none());
+    let storage =
+        FakeS3::start(|line| if line.starts_with("PUT ") { FakeResponse::Silent } else { FakeResponse::Good });
+    let failure =
+        store_backup(&released_snapshot(), &open_bucket_with(&storage, &[("AWS_READ_TIMEOUT", "1s")]).unwrap())
+            .await
+            .unwrap_err();
+    assert!(failure_text(&failure).contains("too slow"), "{failure}");
+    assert!(storage.first_backup().is_none());
 }
 
 #[tokio::test]
@@ -201,56 +210,57 @@ async fn refuses_a_folder_that_has_vanished_and_does_not_make_it_again() {
     let disk = tempfile::tempdir().unwrap();
     let folder = disk.path().join("backups");
     fs::create_dir(&folder).unwrap();
-    let (file, to) = (released(), Destination::open(folder.to_str().unwrap(), &[], false).unwrap());
-    keep(&file, &to).await.unwrap();
+    let (file, to) = (released_snapshot(), Destination::open(folder.to_str().unwrap(), &[], false).unwrap());
+    store_backup(&file, &to).await.unwrap();
     fs::rename(&folder, disk.path().join("unmounted")).unwrap();
-    let failure = keep(&file, &to).await.unwrap_err();
-    assert!(said(&failure).contains("mount the disk") && !folder.exists(), "{failure}");
+    let failure = store_backup(&file, &to).await.unwrap_err();
+    assert!(failure_text(&failure).contains("mount the disk") && !folder.exists(), "{failure}");
     fs::rename(disk.path().join("unmounted"), &folder).unwrap();
-    keep(&file, &to).await.unwrap();
+    store_backup(&file, &to).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_upload_that_cannot_be_read_back_is_a_failure_and_stays() {
-    let storage =
-        Storage::start(
-            |line| if line.starts_with("GET /bucket/") { Answer::Refusal(503, "SlowDown") } else { Answer::Good },
-        );
-    let failure = keep(&released(), &bucket(&storage)).await.unwrap_err();
-    assert!(said(&failure).contains("uploaded and kept, but not read back"), "{failure}");
-    assert_eq!(storage.object().unwrap(), released());
+async fn upload_that_cannot_be_read_back_fails_but_is_kept() {
+    let storage = FakeS3::start(|line| {
+        if line.starts_with("GET /bucket/") { FakeResponse::Refusal(503, "SlowDown") } else { FakeResponse::Good }
+    });
+    let failure = store_backup(&released_snapshot(), &open_bucket(&storage)).await.unwrap_err();
+    assert!(failure_text(&failure).contains("uploaded and kept, but not read back"), "{failure}");
+    assert_eq!(storage.first_backup().unwrap(), released_snapshot());
 }
 
 #[tokio::test]
-async fn a_bucket_with_versions_is_noticed() {
-    let (plain, versioned) = (Storage::start(|_| Answer::Good), Storage::start(|_| Answer::Versioned));
-    assert!(!keep(&released(), &bucket(&plain)).await.unwrap().versioned);
-    assert!(keep(&released(), &bucket(&versioned)).await.unwrap().versioned);
+async fn versioned_bucket_is_detected() {
+    let (plain, versioned) = (FakeS3::start(|_| FakeResponse::Good), FakeS3::start(|_| FakeResponse::Versioned));
+    assert!(!store_backup(&released_snapshot(), &open_bucket(&plain)).await.unwrap().versioned);
+    assert!(store_backup(&released_snapshot(), &open_bucket(&versioned)).await.unwrap().versioned);
 }
 
 #[tokio::test]
 async fn a_bucket_may_require_checksums_or_refuse_them() {
     let name: BackupName = "2027-01-03T04-00-00Z.c8d2c5f0a.g1.r1.s1.snapshot".parse().unwrap();
     for (locked, bytes) in [(true, 100), (true, PART_BYTES + 100), (false, 100), (false, PART_BYTES + 100)] {
-        let storage = Storage::start(move |head| match head.contains("x-amz-checksum-") {
-            false if locked && head.starts_with("PUT ") => Answer::Refusal(400, "InvalidRequest"),
-            true if !locked => Answer::Refusal(400, "InvalidArgument"),
+        let storage = FakeS3::start(move |head| match head.contains("x-amz-checksum-") {
+            false if locked && head.starts_with("PUT ") => FakeResponse::Refusal(400, "InvalidRequest"),
+            true if !locked => FakeResponse::Refusal(400, "InvalidArgument"),
             // A crash would leave its parts behind.
-            _ if bytes < PART_BYTES && head.contains("?uploads") => Answer::Refusal(400, "NeedlessMultipartUpload"),
-            _ => Answer::Good,
+            _ if bytes < PART_BYTES && head.contains("?uploads") => {
+                FakeResponse::Refusal(400, "NeedlessMultipartUpload")
+            }
+            _ => FakeResponse::Good,
         });
-        let (to, mut file) = (bucket(&storage), tempfile::tempfile().unwrap());
+        let (to, mut file) = (open_bucket(&storage), tempfile::tempfile().unwrap());
         let content = [b"start".to_vec(), vec![7; bytes]].concat();
         file.write_all(&content).unwrap();
         to.put(&name, &file).await.unwrap();
         to.put_peers("[peers]".into()).await.unwrap();
-        assert!(storage.object().unwrap() == content, "locked: {locked}, {bytes} bytes");
+        assert!(storage.first_backup().unwrap() == content, "locked: {locked}, {bytes} bytes");
     }
 }
 
 #[tokio::test]
-async fn settings_work_with_line_ends_and_a_bad_one_is_named() {
-    let storage = Storage::start(|_| Answer::Good);
+async fn settings_are_trimmed_and_errors_name_the_bad_variable() {
+    let storage = FakeS3::start(|_| FakeResponse::Good);
     let endpoint = format!("{}\r\n", storage.address);
     let ended = [
         ("AWS_ACCESS_KEY_ID", "id\n"),
@@ -259,7 +269,7 @@ async fn settings_work_with_line_ends_and_a_bad_one_is_named() {
         ("AWS_ENDPOINT_URL", &endpoint),
         ("AWS_OF_ANOTHER_PROGRAM", "a\nb"),
     ];
-    bucket_with(&storage, &ended).unwrap().list().await.unwrap();
+    open_bucket_with(&storage, &ended).unwrap().list().await.unwrap();
     for (name, value) in [
         ("AWS_SESSION_TOKEN", "secret\nsecret"),
         ("AWS_ENDPOINT_URL", "localhost:9000"),
@@ -267,11 +277,11 @@ async fn settings_work_with_line_ends_and_a_bad_one_is_named() {
         ("AWS_ENDPOINT_URL_S3", "\"http://127.0.0.1\""),
         ("AWS_ENDPOINT", "http://127.0.0.1/a b"),
     ] {
-        let said = said(&bucket_with(&storage, &[(name, value)]).err().unwrap());
-        assert!(said.contains(&format!("{name}: ")) && !said.contains("secret"), "{said}");
+        let text = failure_text(&open_bucket_with(&storage, &[(name, value)]).err().unwrap());
+        assert!(text.contains(&format!("{name}: ")) && !text.contains("secret"), "{text}");
     }
-    let failure = bucket_with(&storage, &[("AWS_ALLOW_HTTP", "false")]).unwrap().list().await.unwrap_err();
-    assert!(said(&failure).contains("AWS_ALLOW_HTTP=true"), "{failure}");
+    let failure = open_bucket_with(&storage, &[("AWS_ALLOW_HTTP", "false")]).unwrap().list().await.unwrap_err();
+    assert!(failure_text(&failure).contains("AWS_ALLOW_HTTP=true"), "{failure}");
 }
 
 #[test]
@@ -281,22 +291,22 @@ fn errors_of_tls_and_of_other_clouds_get_their_own_hints() {
         ("invalid peer certificate: Expired", "its dates"),
         ("403 Forbidden: <Code>AuthenticationFailed</Code><Detail>Request date header too old</Detail>", "clocks"),
     ] {
-        assert!(refused("there", &io::Error::other(error)).next.unwrap().contains(hint), "{error}");
+        assert!(storage_failure("there", &io::Error::other(error)).hint.unwrap().contains(hint), "{error}");
     }
 }
 
 #[tokio::test]
-async fn an_upload_may_take_longer_than_a_server_may_be_silent() {
+async fn slow_upload_outlasts_the_idle_timeout() {
     let (arrive, mut arrived) = tokio::sync::mpsc::unbounded_channel();
     let (release, released_put) = mpsc::channel::<()>();
-    let storage = Storage::start(move |head| {
+    let storage = FakeS3::start(move |head| {
         if head.starts_with("PUT ") {
             arrive.send(()).unwrap();
             released_put.recv().ok();
         }
-        Answer::Good
+        FakeResponse::Good
     });
-    let (file, to) = (released(), bucket(&storage));
+    let (file, to) = (released_snapshot(), open_bucket(&storage));
     let slow_link = async {
         arrived.recv().await;
         tokio::time::pause();
@@ -305,15 +315,15 @@ async fn an_upload_may_take_longer_than_a_server_may_be_silent() {
         tokio::task::yield_now().await;
         drop(release);
     };
-    tokio::join!(keep(&file, &to), slow_link).0.unwrap();
+    tokio::join!(store_backup(&file, &to), slow_link).0.unwrap();
     assert!(arrived.try_recv().is_err(), "the upload was not started again");
 }
 
 #[tokio::test]
-async fn other_files_in_a_folder_stay_and_abandoned_partial_files_go() {
+async fn cleanup_removes_only_abandoned_partial_files() {
     let folder = tempfile::tempdir().unwrap();
-    let (file, to) = (released(), Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap());
-    let first = keep(&file, &to).await.unwrap().name;
+    let (file, to) = (released_snapshot(), Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap());
+    let first = store_backup(&file, &to).await.unwrap().name;
     let (crashed, written) = (format!("{}#1", hours_before(&first, 3)), format!("{}#1", hours_before(&first, 2)));
     let files: [(&[u8], u64, bool); 6] = [
         (b"Icon\r", 2, true),
@@ -329,61 +339,64 @@ async fn other_files_in_a_folder_stay_and_abandoned_partial_files_go() {
         fs::File::create(path(name)).unwrap().set_modified(modified).unwrap();
     }
     std::os::unix::fs::symlink("loop", path(b"loop")).unwrap();
-    keep(&file, &to).await.unwrap();
+    store_backup(&file, &to).await.unwrap();
     for (name, _, stays) in files {
         assert_eq!(path(name).exists(), stays, "{}", name.escape_ascii());
     }
 }
 
 #[tokio::test]
-async fn another_object_in_a_bucket_is_passed_over_or_named() {
-    let storage = Storage::start(|_| Answer::Good);
-    storage.add("backups/Icon\r");
-    let to = bucket(&storage);
-    let made = keep(&released(), &to).await.unwrap().name;
-    storage.add(&format!("backups/{}", hours_before(&made, 1)));
+async fn foreign_object_in_bucket_is_skipped_or_named_in_the_error() {
+    let storage = FakeS3::start(|_| FakeResponse::Good);
+    storage.add_empty_object("backups/Icon\r");
+    let to = open_bucket(&storage);
+    let name = store_backup(&released_snapshot(), &to).await.unwrap().name;
+    storage.add_empty_object(&format!("backups/{}", hours_before(&name, 1)));
     assert_eq!(to.list().await.unwrap().len(), 2);
-    storage.add("backups/2020\rnotes");
+    storage.add_empty_object("backups/2020\rnotes");
     let failure = to.list().await.unwrap_err();
-    assert!(said(&failure).contains("backups/2020?notes") && said(&failure).contains("rename"), "{failure}");
+    assert!(
+        failure_text(&failure).contains("backups/2020?notes") && failure_text(&failure).contains("rename"),
+        "{failure}"
+    );
 }
 
 #[tokio::test]
 async fn fetching_a_damaged_backup_names_the_one_before() {
     let folder = tempfile::tempdir().unwrap();
-    let (file, to) = (released(), Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap());
-    let made = keep(&file, &to).await.unwrap().name;
-    let names = [0, 1, 2].map(|hours| hours_before(&made, hours));
+    let (file, to) = (released_snapshot(), Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap());
+    let newest = store_backup(&file, &to).await.unwrap().name;
+    let names = [0, 1, 2].map(|hours| hours_before(&newest, hours));
     names.iter().for_each(|name| fs::write(folder.path().join(name.to_string()), &file[..1_000]).unwrap());
     for (name, hint) in [(&names[0], names[1].to_string()), (&names[2], "no older backup".into())] {
-        let failure = backup::fetch(&to, name, None, io::sink()).await.unwrap_err();
-        assert!(failure.next.as_ref().unwrap().contains(&hint), "{failure}");
+        let failure = backup::fetch_and_verify(&to, name, None, io::sink()).await.unwrap_err();
+        assert!(failure.hint.as_ref().unwrap().contains(&hint), "{failure}");
     }
 }
 
 #[tokio::test]
 async fn uploads_that_were_not_read_back_do_not_count_among_the_newest_seven() {
     let readable = Arc::new(AtomicBool::new(false));
-    let storage = Storage::start({
+    let storage = FakeS3::start({
         let readable = readable.clone();
         move |head| match head.starts_with("GET /bucket/") && !readable.load(Ordering::SeqCst) {
-            true => Answer::Refusal(403, "AccessDenied"),
-            false => Answer::Good,
+            true => FakeResponse::Refusal(403, "AccessDenied"),
+            false => FakeResponse::Good,
         }
     });
-    let (file, to) = (released(), bucket(&storage));
-    keep(&file, &to).await.unwrap_err();
+    let (file, to) = (released_snapshot(), open_bucket(&storage));
+    store_backup(&file, &to).await.unwrap_err();
     let upload = to.list().await.unwrap().remove(0);
     assert!(upload.unchecked);
     to.delete(&upload.name, true).await.unwrap();
 
     let old = |hours| hours_before(&upload.name, hours);
-    (2..=12).for_each(|hours| storage.add(&format!("backups/{}", old(hours))));
+    (2..=12).for_each(|hours| storage.add_empty_object(&format!("backups/{}", old(hours))));
     for hours in [2, 3, 4, 12] {
         to.mark_unchecked(&old(hours)).await.unwrap();
     }
     readable.store(true, Ordering::SeqCst);
-    assert_eq!(keep(&file, &to).await.unwrap().deleted, 2);
+    assert_eq!(store_backup(&file, &to).await.unwrap().deleted, 2);
     assert_eq!(to.list().await.unwrap()[0].name, old(10));
     assert_eq!(
         storage.keys().iter().filter(|key| key.ends_with(".unchecked")).count(),

@@ -1,15 +1,15 @@
 //! `claviger approval`: calls that wait until custodians approve them.
 
-use crate::custody;
-use crate::display::{counted, heard, time, until};
+use crate::cluster_proof::VerifiedCluster;
+use crate::custodian_files;
+use crate::display::{format_expiry, format_timestamp, parse_spoken_id, pluralize};
 use crate::failure::Failure;
-use crate::known_clusters::Trust;
-use crate::output::{Out, Report, table};
-use crate::proof::VerifiedCluster;
-use crate::settings::Settings;
+use crate::output::{CommandReport, Printer, format_table};
+use crate::rollback_check::RollbackArgs;
+use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, v1};
-use claviger_core::approval::{Approval, CAN_WAIT, PendingApproval};
+use claviger_core::approval::{APPROVABLE_OPERATIONS, Approval, PendingApproval};
 use claviger_core::codec::Canonical;
 use claviger_core::name::{KeyHash, RequestId, Signature};
 use claviger_core::policy::Operation;
@@ -70,46 +70,46 @@ Examples:
   claviger approval policy --none";
 
 /// Longest description of a call in the list, in characters.
-const ABOUT_CHARS_MAX: usize = 70;
+const SUMMARY_CHARS_MAX: usize = 70;
 
 fn policy_examples() -> String {
-    let words: Vec<&str> = CAN_WAIT.iter().map(|operation| operation.word()).collect();
+    let words: Vec<&str> = APPROVABLE_OPERATIONS.iter().map(|operation| operation.as_str()).collect();
     POLICY_EXAMPLES.replace("{can_wait}", &words.join(", "))
 }
 
 /// What is done with calls that wait.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum ApprovalVerb {
     /// List the calls that wait for approvals.
     #[command(after_help = LIST_EXAMPLES)]
     List,
     /// Show one call in full, and verify its signatures.
     #[command(after_help = SHOW_EXAMPLES)]
-    Show(Named),
+    Show(RequestIdArgs),
     /// Approve a call, as a custodian.
     #[command(after_help = SIGN_EXAMPLES)]
-    Sign(Sign),
+    Sign(SignArgs),
     /// Withdraw a call that waits, and its approvals.
     #[command(after_help = WITHDRAW_EXAMPLES)]
-    Withdraw(Named),
+    Withdraw(RequestIdArgs),
     /// Show or set which calls need approvals, and how many.
     #[command(after_help = policy_examples())]
-    Policy(Policy),
+    Policy(PolicyArgs),
 }
 
 /// One call.
 #[derive(Args)]
-pub struct Named {
+pub struct RequestIdArgs {
     /// The call's number, as the refused command printed it.
-    #[arg(value_name = "REQUEST", value_parser = heard::<RequestId>)]
+    #[arg(value_name = "REQUEST", value_parser = parse_spoken_id::<RequestId>)]
     id: RequestId,
 }
 
 /// One call, and who approves it.
 #[derive(Args)]
-pub struct Sign {
+pub struct SignArgs {
     #[command(flatten)]
-    call: Named,
+    call: RequestIdArgs,
     /// The custodian's private file, NAME.custodian.
     #[arg(long, value_name = "FILE")]
     identity: PathBuf,
@@ -117,157 +117,169 @@ pub struct Sign {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    trust: Trust,
+    trust: RollbackArgs,
 }
 
 /// Which calls wait.
 #[derive(Args)]
-pub struct Policy {
+pub struct PolicyArgs {
     /// How many custodians must approve each call.
     #[arg(long, value_name = "N", requires = "operations")]
     approvals: Option<u32>,
     /// A call that needs approvals, such as SetRole; may be repeated.
-    #[arg(long = "operation", value_name = "OPERATION", value_parser = operation, requires = "approvals")]
+    #[arg(long = "operation", value_name = "OPERATION", value_parser = parse_operation, requires = "approvals")]
     operations: Vec<Operation>,
     /// No call needs approvals any more.
     #[arg(long, conflicts_with_all = ["approvals", "operations"])]
     none: bool,
 }
 
-fn operation(word: &str) -> Result<Operation, String> {
-    let known = CAN_WAIT.iter().copied().find(|operation| operation.word().eq_ignore_ascii_case(word));
-    known.ok_or_else(|| format!("one of {}", CAN_WAIT.iter().map(|one| one.word()).collect::<Vec<_>>().join(", ")))
+fn parse_operation(word: &str) -> Result<Operation, String> {
+    let known = APPROVABLE_OPERATIONS.iter().copied().find(|operation| operation.as_str().eq_ignore_ascii_case(word));
+    known.ok_or_else(|| {
+        format!("one of {}", APPROVABLE_OPERATIONS.iter().map(|one| one.as_str()).collect::<Vec<_>>().join(", "))
+    })
 }
 
-pub async fn run(verb: Verb, settings: &Settings, out: &Out) -> Result<Report, Failure> {
+pub async fn run(verb: ApprovalVerb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     match verb {
-        Verb::List => list(settings).await,
-        Verb::Show(call) => {
-            let (shown, said) = find(&call.id, settings).await?;
-            let (good, mut json) = (verified(&shown.petition, &shown.approvals, &said), shown.json());
+        ApprovalVerb::List => list(settings).await,
+        ApprovalVerb::Show(call) => {
+            let (request, response) = find_request(&call.id, settings).await?;
+            let (good, mut json) =
+                (verified_approvers(&request.pending, &request.approvals, &response), request.to_json());
             json["verified"] = json!(good);
-            let named = match (good.is_empty(), shown.approvals.is_empty()) {
+            let signatures = match (good.is_empty(), request.approvals.is_empty()) {
                 (false, _) => format!("good: {}", good.join(", ")),
                 (true, true) => "none".to_owned(),
                 (true, false) => "cannot be verified: the custodians have changed since".to_owned(),
             };
-            Ok(Report::new(json, format!("{}\nsignatures   {named}", shown.text()?)))
+            Ok(CommandReport::new(json, format!("{}\nsignatures   {signatures}", request.to_text()?)))
         }
-        Verb::Sign(ask) => sign(&ask, settings, out).await,
-        Verb::Withdraw(call) => {
+        ApprovalVerb::Sign(args) => sign(&args, settings, out).await,
+        ApprovalVerb::Withdraw(call) => {
             let revision = settings.client()?.withdraw_request(call.id.0).await?.revision;
-            Ok(Report::new(json!({ "revision": revision }), format!("request {} is withdrawn", call.id)))
+            Ok(CommandReport::new(json!({ "revision": revision }), format!("request {} is withdrawn", call.id)))
         }
-        Verb::Policy(Policy { none: false, approvals: None, .. }) => {
-            let policy = Approvals::read(&settings.client()?).await?.policy();
-            Ok(Report::new(json!({ "policy": policy_json(&policy) }), policy_text(&policy)))
+        ApprovalVerb::Policy(PolicyArgs { none: false, approvals: None, .. }) => {
+            let policy = ApprovalRequestList::fetch(&settings.client()?).await?.policy();
+            Ok(CommandReport::new(json!({ "policy": policy_json(&policy) }), policy_text(&policy)))
         }
-        Verb::Policy(ask) => set_policy(&ask, settings).await,
+        ApprovalVerb::Policy(args) => set_policy(&args, settings).await,
     }
 }
 
 /// A call that waits for approvals, or was carried out.
-pub struct Shown {
-    pub petition: PendingApproval,
+pub struct ParsedApprovalRequest {
+    pub pending: PendingApproval,
     pub approvals: Vec<v1::Approval>,
-    pub done: Option<prost_types::Timestamp>,
+    pub done_time: Option<prost_types::Timestamp>,
     /// How many approvals the call needs; 0 if it no longer waits.
-    pub wanted: u32,
+    pub required_approvals: u32,
 }
 
-impl Shown {
-    fn read(said: v1::ApprovalRequest) -> Result<Shown, Failure> {
-        let petition = PendingApproval::from_bytes(&said.petition)
+impl ParsedApprovalRequest {
+    fn from_proto(message: v1::ApprovalRequest) -> Result<ParsedApprovalRequest, Failure> {
+        let pending = PendingApproval::from_bytes(&message.petition)
             .map_err(|_| Failure::new("this release of claviger cannot read a call that the node sent"))?;
-        Ok(Shown { petition, approvals: said.approvals, done: said.done_time, wanted: said.wanted })
+        Ok(ParsedApprovalRequest {
+            pending,
+            approvals: message.approvals,
+            done_time: message.done_time,
+            required_approvals: message.wanted,
+        })
     }
 
-    fn state(&self) -> String {
-        match (&self.done, self.wanted) {
-            (Some(done), _) => format!("carried out {}", time(Some(done))),
+    fn state_text(&self) -> String {
+        match (&self.done_time, self.required_approvals) {
+            (Some(done), _) => format!("carried out {}", format_timestamp(Some(done))),
             (None, 0) => {
                 "void: it has expired, the custodians have changed, or such calls need no approval now".to_owned()
             }
-            (None, wanted) => format!("{} of {}", self.approvals.len(), counted(wanted, "approval")),
+            (None, wanted) => format!("{} of {}", self.approvals.len(), pluralize(wanted, "approval")),
         }
     }
 
-    fn json(&self) -> serde_json::Value {
-        let PendingApproval { lineage, generation, requester, operation, body, expires, .. } = &self.petition;
-        let approval = |one: &v1::Approval| json!({ "custodian": one.custodian, "signature": hex::encode(&one.signature), "time": time(one.time.as_ref()) });
+    fn to_json(&self) -> serde_json::Value {
+        let PendingApproval { lineage, generation, requester, operation, body, expires, .. } = &self.pending;
+        let approval = |one: &v1::Approval| json!({ "custodian": one.custodian, "signature": hex::encode(&one.signature), "time": format_timestamp(one.time.as_ref()) });
         json!({
-            "request": self.petition.number().to_string(), "operation": operation.word(), "requester": requester.to_string(),
+            "request": self.pending.approval_id().to_string(), "operation": operation.as_str(), "requester": requester.to_string(),
             "lineage": lineage.to_string(), "generation": generation,
             "expire_time": expires.to_string(), "body": hex::encode(body),
-            "signed": hex::encode(self.petition.signed_bytes()),
+            "signed": hex::encode(self.pending.signed_bytes()),
             "approvals": self.approvals.iter().map(approval).collect::<Vec<_>>(),
-            "wanted": self.wanted, "done_time": self.done.as_ref().map(|done| time(Some(done))),
+            "wanted": self.required_approvals, "done_time": self.done_time.as_ref().map(|done| format_timestamp(Some(done))),
         })
     }
 
     /// The first field that is set, such as `node: 4`. It distinguishes calls of the same kind in the list.
-    fn about(&self) -> String {
-        let all = whole(self.petition.operation, &self.petition.body).unwrap_or_default();
+    fn summary(&self) -> String {
+        let all = format_request_body(self.pending.operation, &self.pending.body).unwrap_or_default();
         all.lines()
             .map(str::trim)
             .find(|line| !line.ends_with(':'))
             .unwrap_or_default()
             .chars()
-            .take(ABOUT_CHARS_MAX)
+            .take(SUMMARY_CHARS_MAX)
             .collect()
     }
 
     /// Empty until the call has all approvals.
-    pub fn next(&self) -> String {
-        let enough = self.done.is_none() && self.wanted > 0 && self.approvals.len() >= self.wanted as usize;
+    pub fn next_step_hint(&self) -> String {
+        let enough = self.done_time.is_none()
+            && self.required_approvals > 0
+            && self.approvals.len() >= self.required_approvals as usize;
         let next =
-            || format!("\nThe call has all approvals. Tell {} to give the command again.", self.petition.requester);
+            || format!("\nThe call has all approvals. Tell {} to give the command again.", self.pending.requester);
         enough.then(next).unwrap_or_default()
     }
 
     /// Shows the whole call, so that custodians know what they sign.
-    pub fn text(&self) -> Result<String, Failure> {
-        let PendingApproval { lineage, requester, operation, body, expires, .. } = &self.petition;
+    pub fn to_text(&self) -> Result<String, Failure> {
+        let PendingApproval { lineage, requester, operation, body, expires, .. } = &self.pending;
         let approved: Vec<&str> = self.approvals.iter().map(|one| one.custodian.as_str()).collect();
         let approved = if approved.is_empty() { "no custodian yet".to_owned() } else { approved.join(", ") };
         Ok(format!(
             "request      {}\nasked by     {requester}\ncall         {}\n{}\nuntil        {}\nlineage      {lineage}\n\
              state        {}\napproved by  {approved}",
-            self.petition.number(),
-            operation.word(),
-            whole(*operation, body)? + &fingerprint(*operation, body) + about(*operation),
-            until(*expires),
-            self.state(),
+            self.pending.approval_id(),
+            operation.as_str(),
+            format_request_body(*operation, body)?
+                + &fingerprint_line(*operation, body)
+                + consequences_note(*operation),
+            format_expiry(*expires),
+            self.state_text(),
         ))
     }
 }
 
 /// The call's message, field by field. Fails if this release does not know all of its fields.
-pub fn whole(operation: Operation, body: &[u8]) -> Result<String, Failure> {
+pub fn format_request_body(operation: Operation, body: &[u8]) -> Result<String, Failure> {
     let unreadable = || {
         Failure::new("this release of claviger does not know every field of the call, so it cannot show all of it")
-            .next("install the nodes' release of claviger on this machine")
+            .with_next_step("install the nodes' release of claviger on this machine")
     };
     let pool = DescriptorPool::decode(DESCRIPTOR_SET).map_err(|_| unreadable())?;
-    let (service, method) = operation.rpc().split_once('/').ok_or_else(unreadable)?;
+    let (service, method) = operation.rpc_path().split_once('/').ok_or_else(unreadable)?;
     let service = pool.get_service_by_name(service).ok_or_else(unreadable)?;
-    let ask = service.methods().find(|one| one.name() == method).ok_or_else(unreadable)?.input();
-    let message = DynamicMessage::decode(ask, body).map_err(|_| unreadable())?;
+    let descriptor = service.methods().find(|one| one.name() == method).ok_or_else(unreadable)?.input();
+    let message = DynamicMessage::decode(descriptor, body).map_err(|_| unreadable())?;
     let mut lines = Vec::new();
-    fields(&message, "    ", &mut lines).ok_or_else(unreadable)?;
+    format_fields(&message, "    ", &mut lines).ok_or_else(unreadable)?;
     Ok(lines.join("\n"))
 }
 
 /// Adds a line for each field that is set. None if this release does not know one of them.
-fn fields(message: &DynamicMessage, margin: &str, lines: &mut Vec<String>) -> Option<()> {
+fn format_fields(message: &DynamicMessage, margin: &str, lines: &mut Vec<String>) -> Option<()> {
     if message.unknown_fields().next().is_some() {
         return None;
     }
     for (field, value) in message.fields() {
         if let Value::Map(entries) = value {
-            let of = field.kind().as_message()?.map_entry_value_field();
+            let value_field = field.kind().as_message()?.map_entry_value_field();
             let row = |(key, value): (&MapKey, &Value)| {
-                Some(format!("{margin}{}[{:?}]: {}", field.name(), key.as_str()?, scalar(&of, value)?))
+                Some(format!("{margin}{}[{:?}]: {}", field.name(), key.as_str()?, format_scalar(&value_field, value)?))
             };
             let mut rows = entries.iter().map(row).collect::<Option<Vec<_>>>()?;
             rows.sort();
@@ -282,9 +294,9 @@ fn fields(message: &DynamicMessage, margin: &str, lines: &mut Vec<String>) -> Op
             match one {
                 Value::Message(inner) => {
                     lines.push(format!("{margin}{}:", field.name()));
-                    fields(inner, &format!("{margin}  "), lines)?;
+                    format_fields(inner, &format!("{margin}  "), lines)?;
                 }
-                one => lines.push(format!("{margin}{}: {}", field.name(), scalar(&field, one)?)),
+                one => lines.push(format!("{margin}{}: {}", field.name(), format_scalar(&field, one)?)),
             }
         }
     }
@@ -292,7 +304,7 @@ fn fields(message: &DynamicMessage, margin: &str, lines: &mut Vec<String>) -> Op
 }
 
 /// Bytes in hexadecimal. Text in quotes, so that a line break in it cannot imitate another field.
-fn scalar(field: &FieldDescriptor, value: &Value) -> Option<String> {
+fn format_scalar(field: &FieldDescriptor, value: &Value) -> Option<String> {
     Some(match value {
         Value::Bool(yes) => yes.to_string(),
         Value::I32(n) => n.to_string(),
@@ -308,23 +320,23 @@ fn scalar(field: &FieldDescriptor, value: &Value) -> Option<String> {
 }
 
 /// All calls that wait or were carried out, with the approval policy and the proof of the cluster's state.
-pub struct Approvals {
+pub struct ApprovalRequestList {
     /// Waiting calls first, then the newest.
-    pub calls: Vec<Shown>,
+    pub calls: Vec<ParsedApprovalRequest>,
     last_page: v1::ListApprovalsResponse,
 }
 
-impl Approvals {
-    pub async fn read(client: &Client) -> Result<Approvals, Failure> {
+impl ApprovalRequestList {
+    pub async fn fetch(client: &Client) -> Result<ApprovalRequestList, Failure> {
         let (mut calls, mut token) = (Vec::new(), bytes::Bytes::new());
         loop {
             let mut page = client.approvals(token).await?;
             for one in std::mem::take(&mut page.requests) {
-                calls.push(Shown::read(one)?);
+                calls.push(ParsedApprovalRequest::from_proto(one)?);
             }
             if page.next_page_token.is_empty() {
-                calls.sort_by_key(|one| (one.wanted == 0, Reverse(one.petition.expires)));
-                return Ok(Approvals { calls, last_page: page });
+                calls.sort_by_key(|one| (one.required_approvals == 0, Reverse(one.pending.expires)));
+                return Ok(ApprovalRequestList { calls, last_page: page });
             }
             token = page.next_page_token;
         }
@@ -339,20 +351,22 @@ impl Approvals {
     }
 
     /// The custodians whose signatures on this call are valid.
-    pub fn verified(&self, call: &Shown) -> Vec<String> {
-        verified(&call.petition, &call.approvals, &self.last_page)
+    pub fn verified_approvers(&self, call: &ParsedApprovalRequest) -> Vec<String> {
+        verified_approvers(&call.pending, &call.approvals, &self.last_page)
     }
 }
 
 /// These calls need approvals whatever the policy says.
-const ALWAYS: &str = "`key export`, `operator slot require`, `operator resharing --without`, `security-key replace`, \
+const ALWAYS_REQUIRED_TEXT: &str = "`key export`, `operator slot require`, `operator resharing --without`, `security-key replace`, \
                       `security-key require --off`, and removing one of the last slots, always need approvals";
 
 /// A line with the fingerprint of the security key that the call registers, if it does.
-pub fn fingerprint(operation: Operation, body: &[u8]) -> String {
+pub fn fingerprint_line(operation: Operation, body: &[u8]) -> String {
     let line = match operation {
-        Operation::AddSecurityKey => v1::AddSecurityKeyRequest::decode(body).ok().map(|ask| ask.public_key),
-        Operation::ReplaceSecurityKeys => v1::ReplaceSecurityKeysRequest::decode(body).ok().map(|ask| ask.public_key),
+        Operation::AddSecurityKey => v1::AddSecurityKeyRequest::decode(body).ok().map(|request| request.public_key),
+        Operation::ReplaceSecurityKeys => {
+            v1::ReplaceSecurityKeysRequest::decode(body).ok().map(|request| request.public_key)
+        }
         _ => None,
     };
     let key = line.and_then(|line| line.parse::<SshPublicKey>().ok());
@@ -360,7 +374,7 @@ pub fn fingerprint(operation: Operation, body: &[u8]) -> String {
 }
 
 /// Consequences of a call that its fields do not show.
-fn about(operation: Operation) -> &'static str {
+fn consequences_note(operation: Operation) -> &'static str {
     match operation {
         Operation::ImportKey => {
             "\n(The requester may know this key, and so read or forge what it protects. wrapped_key is only a fingerprint.)"
@@ -388,11 +402,11 @@ fn about(operation: Operation) -> &'static str {
 
 pub fn policy_text(policy: &v1::ApprovalPolicy) -> String {
     match policy.operations.is_empty() {
-        true => format!("the policy lists no calls; {ALWAYS}"),
+        true => format!("the policy lists no calls; {ALWAYS_REQUIRED_TEXT}"),
         false => format!(
-            "each call of {} needs {}; {ALWAYS}",
+            "each call of {} needs {}; {ALWAYS_REQUIRED_TEXT}",
             policy.operations.join(", "),
-            counted(policy.approvals, "approval")
+            pluralize(policy.approvals, "approval")
         ),
     }
 }
@@ -401,40 +415,60 @@ fn policy_json(policy: &v1::ApprovalPolicy) -> serde_json::Value {
     json!({ "approvals": policy.approvals, "operations": policy.operations })
 }
 
-async fn list(settings: &Settings) -> Result<Report, Failure> {
-    let approvals = Approvals::read(&settings.client()?).await?;
+async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let approvals = ApprovalRequestList::fetch(&settings.client()?).await?;
     let (policy, all) = (approvals.policy(), approvals.calls);
     let what = policy_text(&policy);
-    let row = |one: &Shown| {
-        let PendingApproval { requester, operation, expires, .. } = &one.petition;
-        let number = one.petition.number().to_string();
-        vec![number, operation.word().into(), one.about(), one.state(), requester.to_string(), expires.to_string()]
+    let row = |one: &ParsedApprovalRequest| {
+        let PendingApproval { requester, operation, expires, .. } = &one.pending;
+        let number = one.pending.approval_id().to_string();
+        vec![
+            number,
+            operation.as_str().into(),
+            one.summary(),
+            one.state_text(),
+            requester.to_string(),
+            expires.to_string(),
+        ]
     };
     let rows = all.iter().map(row).collect::<Vec<_>>();
     let text = match rows.is_empty() {
         true => format!("no call waits for approvals\n\npolicy: {what}"),
-        false => format!("{what}\n\n{}", table(&["request", "call", "about", "state", "asked by", "until"], &rows)),
+        false => {
+            format!("{what}\n\n{}", format_table(&["request", "call", "about", "state", "asked by", "until"], &rows))
+        }
     };
     let json = json!({
         "policy": policy_json(&policy),
-        "requests": all.iter().map(Shown::json).collect::<Vec<_>>(),
+        "requests": all.iter().map(ParsedApprovalRequest::to_json).collect::<Vec<_>>(),
     });
-    Ok(Report::new(json, text))
+    Ok(CommandReport::new(json, text))
 }
 
-async fn find(id: &RequestId, settings: &Settings) -> Result<(Shown, v1::ListApprovalsResponse), Failure> {
-    let Approvals { calls: all, last_page: said } = Approvals::read(&settings.client()?).await?;
-    let found = all.into_iter().find(|one| one.petition.number() == *id);
-    let none =
-        || Failure::new("no call waits under that number").next("`claviger approval list` shows the calls that wait");
-    Ok((found.ok_or_else(none)?, said))
+async fn find_request(
+    id: &RequestId,
+    settings: &CliSettings,
+) -> Result<(ParsedApprovalRequest, v1::ListApprovalsResponse), Failure> {
+    let ApprovalRequestList { calls: all, last_page: response } =
+        ApprovalRequestList::fetch(&settings.client()?).await?;
+    let found = all.into_iter().find(|one| one.pending.approval_id() == *id);
+    let none = || {
+        Failure::new("no call waits under that number")
+            .with_next_step("`claviger approval list` shows the calls that wait")
+    };
+    Ok((found.ok_or_else(none)?, response))
 }
 
 /// Custodians whose signatures on this call are valid. The keys are those of the custodians that the config chain named
 /// when the call was made: they may have been replaced since.
-fn verified(petition: &PendingApproval, approvals: &[v1::Approval], said: &v1::ListApprovalsResponse) -> Vec<String> {
-    let proven = VerifiedCluster::read(said.proof.as_ref());
-    let custodians = proven.and_then(|proven| proven.custodians(petition.custodians, &said.custodians));
+fn verified_approvers(
+    pending: &PendingApproval,
+    approvals: &[v1::Approval],
+    response: &v1::ListApprovalsResponse,
+) -> Vec<String> {
+    let cluster = VerifiedCluster::from_proof(response.proof.as_ref());
+    let custodians =
+        cluster.and_then(|cluster| cluster.custodians_with_digest(pending.custodians, &response.custodians));
     let holders = custodians.map_or_else(Vec::new, |all| all.holders);
     let good = |one: &&v1::Approval| {
         let read = one.custodian.parse().ok().zip(one.signature[..].try_into().ok());
@@ -442,53 +476,63 @@ fn verified(petition: &PendingApproval, approvals: &[v1::Approval], said: &v1::L
             // The signature does not cover the time and the certificate.
             let (time, key) = (UnixMs(0), KeyHash([0; 32]));
             let approval = Approval { custodian, signature: Signature(signature), time, key };
-            holders.iter().any(|holder| approval.counts(petition, &holder.keys))
+            holders.iter().any(|holder| approval.is_valid_for(pending, &holder.keys))
         })
     };
     approvals.iter().filter(good).map(|one| one.custodian.clone()).collect()
 }
 
-async fn sign(ask: &Sign, settings: &Settings, out: &Out) -> Result<Report, Failure> {
-    let private = custody::read_private(&ask.identity)?;
-    let (own, told) = (&private.keys.identity, settings.client()?.identity().to_owned());
-    if told != own.to_string() {
-        return Err(Failure::new(format!("the private file belongs to {own}, but your certificate names {told}"))
-            .next("use the certificate of the custodian who signs"));
+async fn sign(args: &SignArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
+    let private = custodian_files::read_private(&args.identity)?;
+    let (own, certificate_identity) = (&private.keys.identity, settings.client()?.identity().to_owned());
+    if certificate_identity != own.to_string() {
+        return Err(Failure::new(format!(
+            "the private file belongs to {own}, but your certificate names {certificate_identity}"
+        ))
+        .with_next_step("use the certificate of the custodian who signs"));
     }
-    let (shown, said) = find(&ask.call.id, settings).await?;
-    let strange = || Failure::new("nothing is signed: the node sent no valid proof of its cluster's state");
-    let proven = VerifiedCluster::read(said.proof.as_ref()).ok_or_else(strange)?;
-    let ours = proven.chain.lineage() == Some(shown.petition.lineage);
-    let stand = proven.stand().filter(|_| ours).ok_or_else(strange)?;
-    stand.compare(&ask.identity, ask.trust, None)?;
-    if shown.wanted == 0 {
-        return Err(Failure::new(format!("nothing is signed: this call does not wait any more: {}", shown.state()))
-            .next(
-                "if the call is still needed, the person who made it must give the command again, and read out the new \
+    let (request, response) = find_request(&args.call.id, settings).await?;
+    let invalid_proof = || Failure::new("nothing is signed: the node sent no valid proof of its cluster's state");
+    let cluster = VerifiedCluster::from_proof(response.proof.as_ref()).ok_or_else(invalid_proof)?;
+    let ours = cluster.chain.lineage() == Some(request.pending.lineage);
+    let state = cluster.proven_state().filter(|_| ours).ok_or_else(invalid_proof)?;
+    state.check_rollback_and_save(&args.identity, args.trust, None)?;
+    if request.required_approvals == 0 {
+        return Err(Failure::new(format!(
+            "nothing is signed: this call does not wait any more: {}",
+            request.state_text()
+        ))
+        .with_next_step(
+            "if the call is still needed, the person who made it must give the command again, and read out the new \
                  number",
-            ));
+        ));
     }
     // Fails if this release cannot show the whole call: custodians sign only what they can read.
-    let text = shown.text()?;
-    if !ask.yes {
+    let text = request.to_text()?;
+    if !args.yes {
         let how = "nothing is signed yet. If all of this is right, give the command again with --yes";
-        return Ok(Report::new(json!({ "request": shown.json(), "signed": false }), format!("{text}\n\n{how}")));
+        return Ok(CommandReport::new(
+            json!({ "request": request.to_json(), "signed": false }),
+            format!("{text}\n\n{how}"),
+        ));
     }
-    out.progress(&text)?;
-    let signature = private.sign(&shown.petition.signed_bytes()).0.to_vec().into();
-    let approved = v1::ApproveRequestRequest { approved_id: ask.call.id.0.to_vec().into(), signature };
-    let after = Shown::read(settings.client()?.approve_request(approved).await?.request.unwrap_or_default())?;
-    let json = json!({ "request": after.json(), "signed": true });
-    Ok(Report::new(json, format!("\nsigned: {}{}", after.state(), after.next())))
+    out.print_progress(&text)?;
+    let signature = private.sign(&request.pending.signed_bytes()).0.to_vec().into();
+    let approved = v1::ApproveRequestRequest { approved_id: args.call.id.0.to_vec().into(), signature };
+    let after = ParsedApprovalRequest::from_proto(
+        settings.client()?.approve_request(approved).await?.request.unwrap_or_default(),
+    )?;
+    let json = json!({ "request": after.to_json(), "signed": true });
+    Ok(CommandReport::new(json, format!("\nsigned: {}{}", after.state_text(), after.next_step_hint())))
 }
 
-async fn set_policy(ask: &Policy, settings: &Settings) -> Result<Report, Failure> {
-    let operations: Vec<String> = ask.operations.iter().map(|operation| operation.word().to_owned()).collect();
+async fn set_policy(args: &PolicyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let operations: Vec<String> = args.operations.iter().map(|operation| operation.as_str().to_owned()).collect();
     // The API requires a number even if the policy lists no calls.
-    let policy = v1::ApprovalPolicy { approvals: ask.approvals.unwrap_or(1), operations };
+    let policy = v1::ApprovalPolicy { approvals: args.approvals.unwrap_or(1), operations };
     let revision = settings.client()?.set_approval_policy(policy.clone()).await?.revision;
     let text = format!("from now on {}", policy_text(&policy));
-    Ok(Report::new(json!({ "policy": policy_json(&policy), "revision": revision }), text))
+    Ok(CommandReport::new(json!({ "policy": policy_json(&policy), "revision": revision }), text))
 }
 
 #[cfg(test)]
@@ -496,34 +540,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_shown_whole_or_not_at_all() {
+    fn request_body_is_shown_in_full_or_not_at_all() {
         let role = v1::Role { identity: "spiffe://a/claviger/operator/b".into(), kinds: vec![2], ..Default::default() };
         let mut body = v1::SetRoleRequest { role: Some(role), ..Default::default() }.encode_to_vec();
-        let text = whole(Operation::SetRole, &body).unwrap();
+        let text = format_request_body(Operation::SetRole, &body).unwrap();
         assert!(text.contains("spiffe://a/claviger/operator/b") && text.contains("ROLE_KIND_OPERATOR"), "{text}");
         body.extend([0xf8, 0x01, 1]);
-        assert!(whole(Operation::SetRole, &body).unwrap_err().message.contains("does not know"));
-        assert!(whole(Operation::SetRole, &[1]).is_err());
+        assert!(format_request_body(Operation::SetRole, &body).unwrap_err().message.contains("does not know"));
+        assert!(format_request_body(Operation::SetRole, &[1]).is_err());
     }
 
     #[test]
-    fn bytes_are_shown_as_everywhere_else_and_labels_one_by_one() {
+    fn request_body_shows_bytes_as_hex_and_one_label_per_line() {
         let allow = v1::AllowCertificateRequest { key_hash: vec![0x6b; 32].into(), ..Default::default() };
         assert_eq!(
-            whole(Operation::AllowCertificate, &allow.encode_to_vec()).unwrap(),
+            format_request_body(Operation::AllowCertificate, &allow.encode_to_vec()).unwrap(),
             format!("    key_hash: {}", "6b".repeat(32))
         );
         let labels = [("b", "2"), ("a", "1\n    c")].map(|(name, value)| (name.into(), value.into()));
         let labels = Some(v1::Labels { labels: labels.into() });
         let update = v1::UpdateKeyRequest { name: "k".into(), labels, ..Default::default() };
-        let text = whole(Operation::UpdateKey, &update.encode_to_vec()).unwrap();
+        let text = format_request_body(Operation::UpdateKey, &update.encode_to_vec()).unwrap();
         assert!(text.ends_with("labels[\"a\"]: \"1\\n    c\"\n      labels[\"b\"]: \"2\""), "{text}");
     }
 
     #[test]
-    fn every_call_that_can_wait_can_be_shown() {
-        for operation in CAN_WAIT {
-            assert!(whole(*operation, &[]).is_ok(), "{operation:?}");
+    fn every_operation_that_can_need_approval_can_be_shown() {
+        for operation in APPROVABLE_OPERATIONS {
+            assert!(format_request_body(*operation, &[]).is_ok(), "{operation:?}");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The command line as a whole: the options that every verb takes, and the list of verbs.
 
 use crate::{
-    about, approval, audit, cert, console, crypt, custodian, datakey, inspect, key, object, offline, operator,
-    output::Format, reencrypt, report, role, security_key, sign, tenant, whoami,
+    approval, audit, cert, console, crypt, custodian, datakey, inspect, key, object, operator, output::OutputFormat,
+    reencrypt, report, role, security_key, sign, snapshot_decrypt, tenant, version_and_completions, whoami,
 };
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ from options, else from environment variables, else from the configuration file 
     output = \"table\"
     deadline_ms = 10000";
 
-const AFTER: &str = "\
+const AFTER_HELP: &str = "\
 Exit codes:
   0  done
   1  not done; the error says what to do next
@@ -44,12 +44,12 @@ Examples:
 /// The command line of Claviger, a key store that an organisation runs itself.
 #[derive(Parser)]
 #[command(name = "claviger", version = claviger_version::VERSION_AND_COMMIT)]
-#[command(long_about = ABOUT_LONG, after_help = AFTER, max_term_width = 110)]
+#[command(long_about = ABOUT_LONG, after_help = AFTER_HELP, max_term_width = 110)]
 #[command(arg_required_else_help = true, propagate_version = true)]
 pub struct Cli {
     /// What every verb takes.
     #[command(flatten)]
-    pub global: Global,
+    pub global: GlobalArgs,
     /// What to do.
     #[command(subcommand)]
     pub verb: Verb,
@@ -58,7 +58,7 @@ pub struct Cli {
 /// Options of every verb.
 #[derive(Args, Default)]
 #[command(next_help_heading = "Connection and output")]
-pub struct Global {
+pub struct GlobalArgs {
     /// The cluster's nodes, separated by commas. Nodes after a semicolon are asked only while none before it answers.
     #[arg(long, global = true, env = "CLAVIGER_ADDR", hide_env_values = true, value_name = "HOST:PORT,...")]
     pub addr: Option<String>,
@@ -79,7 +79,7 @@ pub struct Global {
     pub deadline_ms: Option<u64>,
     /// Output format [default: table].
     #[arg(long, global = true, env = "CLAVIGER_OUTPUT", hide_env_values = true, value_enum, value_name = "FORM")]
-    pub output: Option<Format>,
+    pub output: Option<OutputFormat>,
     /// The configuration file [default: ~/.config/claviger/config.toml].
     #[arg(long, global = true, env = "CLAVIGER_CONFIG", hide_env_values = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -90,85 +90,85 @@ pub struct Global {
 pub enum Verb {
     /// Make certificates for nodes and callers, and look at them.
     #[command(subcommand, arg_required_else_help = true, after_help = cert::EXAMPLES)]
-    Cert(cert::Verb),
+    Cert(cert::CertVerb),
     /// Initialize, open, seal and watch a cluster.
     #[command(subcommand, arg_required_else_help = true, after_help = operator::EXAMPLES)]
-    Operator(operator::Verb),
+    Operator(operator::OperatorVerb),
     /// For custodians: make keys, check a share, offer it.
     #[command(subcommand, arg_required_else_help = true, after_help = custodian::EXAMPLES)]
-    Custodian(custodian::Verb),
+    Custodian(custodian::CustodianVerb),
     /// Create, list, change, rotate, enable and disable keys.
     #[command(subcommand, arg_required_else_help = true, after_help = key::EXAMPLES)]
-    Key(key::Verb),
+    Key(key::KeyVerb),
     /// Encrypt a file or the standard input with a key of the cluster.
     #[command(after_help = crypt::ENCRYPT_EXAMPLES)]
-    Encrypt(crypt::Encrypt),
+    Encrypt(crypt::EncryptArgs),
     /// Decrypt a ciphertext that `encrypt` wrote.
     #[command(after_help = crypt::DECRYPT_EXAMPLES)]
-    Decrypt(crypt::Decrypt),
+    Decrypt(crypt::DecryptArgs),
     /// Encrypt ciphertexts again, with the newest version of their key or with another key.
     #[command(name = "reencrypt", after_help = reencrypt::EXAMPLES)]
-    ReEncrypt(reencrypt::ReEncrypt),
+    ReEncrypt(reencrypt::ReEncryptArgs),
     /// Make a data key, to encrypt with outside of the cluster.
     #[command(name = "datakey", after_help = datakey::DATAKEY_EXAMPLES)]
-    DataKey(datakey::DataKey),
+    DataKey(datakey::DataKeyArgs),
     /// Sign a file, or compute its HMAC.
     #[command(after_help = sign::SIGN_EXAMPLES)]
-    Sign(sign::Sign),
+    Sign(sign::SignDataArgs),
     /// Check a signature or an HMAC.
     #[command(after_help = sign::VERIFY_EXAMPLES)]
-    Verify(sign::Verify),
+    Verify(sign::VerifySignatureArgs),
     /// Compute the shared secret of a key encapsulation, or of ECDH.
     #[command(after_help = sign::DECAPSULATE_EXAMPLES)]
-    Decapsulate(sign::Decapsulate),
+    Decapsulate(sign::DecapsulateArgs),
     /// Set the defaults for a tenant's keys, and its quota.
     #[command(subcommand, after_help = tenant::EXAMPLES)]
-    Tenant(tenant::Verb),
+    Tenant(tenant::TenantVerb),
     /// List, create and destroy the raw keys of KMIP clients.
     #[command(subcommand, after_help = object::EXAMPLES)]
-    Object(object::Verb),
+    Object(object::ObjectVerb),
     /// Print random bytes.
     #[command(after_help = datakey::RANDOM_EXAMPLES)]
-    Random(datakey::Random),
+    Random(datakey::RandomArgs),
     /// Show which key a ciphertext needs, without asking a node.
     #[command(after_help = inspect::EXAMPLES)]
-    Inspect(inspect::Inspect),
+    Inspect(inspect::InspectArgs),
     /// Show and change who may do what; refuse certificates.
     #[command(subcommand, arg_required_else_help = true, after_help = role::EXAMPLES)]
-    Role(role::Verb),
+    Role(role::RoleVerb),
     /// Approve dangerous calls as a custodian; choose which calls need approvals.
     #[command(subcommand, arg_required_else_help = true, after_help = approval::EXAMPLES)]
-    Approval(approval::Verb),
+    Approval(approval::ApprovalVerb),
     /// Register FIDO2 keys as the second factor of administrators, and require them.
     #[command(subcommand, arg_required_else_help = true, after_help = security_key::EXAMPLES)]
-    SecurityKey(security_key::Verb),
+    SecurityKey(security_key::SecurityKeyVerb),
     /// Search and read the audit logs of the nodes, and verify them offline.
     #[command(subcommand, arg_required_else_help = true, after_help = audit::EXAMPLES)]
-    Audit(audit::Verb),
+    Audit(audit::AuditVerb),
     /// List the evidence that the cluster has for PCI DSS, ISO 27001, SOC 2, HIPAA and GDPR.
     #[command(after_help = report::EXAMPLES)]
-    Report(report::Options),
+    Report(report::ReportArgs),
     /// Look at the cluster, its keys, access and audit log in your browser.
     #[command(after_help = console::EXAMPLES)]
-    Console(console::Options),
+    Console(console::ConsoleArgs),
     /// Decrypt with a snapshot and custodians' shares when no cluster is left.
-    #[command(subcommand, arg_required_else_help = true, after_help = offline::EXAMPLES)]
-    Snapshot(offline::Verb),
+    #[command(subcommand, arg_required_else_help = true, after_help = snapshot_decrypt::EXAMPLES)]
+    Snapshot(snapshot_decrypt::SnapshotDecryptVerb),
     /// Show your identity and your roles.
     #[command(after_help = whoami::EXAMPLES)]
     Whoami,
     /// Print the version of this program.
-    #[command(after_help = about::VERSION_EXAMPLES)]
+    #[command(after_help = version_and_completions::VERSION_EXAMPLES)]
     Version,
     /// Print a completion script for a shell.
-    #[command(after_help = about::COMPLETIONS_EXAMPLES)]
-    Completions(about::Completions),
+    #[command(after_help = version_and_completions::COMPLETIONS_EXAMPLES)]
+    Completions(version_and_completions::CompletionsArgs),
 }
 
 impl Verb {
     /// True if the verb supports `--output csv`.
-    pub fn has_csv(&self) -> bool {
-        matches!(self, Verb::Audit(audit::Verb::Search(_)))
+    pub fn supports_csv(&self) -> bool {
+        matches!(self, Verb::Audit(audit::AuditVerb::Search(_)))
     }
 }
 
@@ -193,19 +193,19 @@ mod tests {
     use super::*;
     use clap::{Command, CommandFactory};
 
-    fn each(command: &Command, path: &str, visit: &mut impl FnMut(&Command, &str)) {
+    fn visit_commands(command: &Command, path: &str, visit: &mut impl FnMut(&Command, &str)) {
         let path = format!("{path} {}", command.get_name());
         visit(command, path.trim());
-        command.get_subcommands().filter(|c| c.get_name() != "help").for_each(|c| each(c, &path, visit));
+        command.get_subcommands().filter(|c| c.get_name() != "help").for_each(|c| visit_commands(c, &path, visit));
     }
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     /// The lines under "Examples:". Continued lines are joined.
-    fn examples(command: &Command) -> Vec<String> {
+    fn example_lines(command: &Command) -> Vec<String> {
         let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
         let shown = help.split_once("Examples:\n").map(|(_, lines)| lines).unwrap_or_default();
         assert!(shown.lines().all(|line| line.len() < 100), "{shown}: a line would be wrapped");
@@ -215,8 +215,8 @@ mod tests {
     #[test]
     fn the_help_of_every_verb_has_examples_that_parse() {
         let mut verbs = 0;
-        each(&Cli::command(), "", &mut |command, path| {
-            let lines = examples(command);
+        visit_commands(&Cli::command(), "", &mut |command, path| {
+            let lines = example_lines(command);
             assert!(lines.iter().any(|line| line.starts_with(path)), "`{path}` has no example of itself");
             for line in lines {
                 for ours in line.split('|').filter(|part| part.trim().starts_with("claviger")) {
@@ -270,7 +270,7 @@ mod tests {
             "TENANT=RIGHTS",
             "ALGORITHM",
         ];
-        each(&Cli::command(), "", &mut |command, path| {
+        visit_commands(&Cli::command(), "", &mut |command, path| {
             for argument in command.get_arguments().filter(|a| a.get_action().takes_values()) {
                 let names = argument.get_value_names().unwrap_or_default();
                 let known = !names.is_empty() && names.iter().all(|n| HARMLESS.contains(&n.as_str()));
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_lines_that_leave_out_what_matters() {
+    fn refuses_missing_or_conflicting_arguments() {
         for line in [
             "claviger key update invoices",
             "claviger key update invoices --no-labels --label a=b",
@@ -312,20 +312,20 @@ mod tests {
     }
 
     /// Every `claviger ...` command in a text, up to the end of its line or of its quotes.
-    fn named(text: &str) -> impl Iterator<Item = &str> {
+    fn commands_in_text(text: &str) -> impl Iterator<Item = &str> {
         let begins = |line: &'static str| text.match_indices(line).map(move |(at, _)| &text[at + 1..]);
         let all = begins("`claviger ").chain(begins("\nclaviger "));
         all.map(|rest| rest.split(['`', '\n', '|', '#', ';', '>', '(']).next().unwrap_or_default())
     }
 
     #[test]
-    fn what_documents_tell_people_to_run_is_there() {
+    fn commands_in_documents_exist() {
         let (root, mut count) = (std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), 0);
         for folder in ["", "docs", "deploy", "deploy/runbooks", "deploy/three-hosts"] {
             let files = std::fs::read_dir(root.join(folder)).unwrap().map(|file| file.unwrap().path());
             for file in files.filter(|file| file.extension().is_some_and(|end| end == "md")) {
-                for line in named(&std::fs::read_to_string(&file).unwrap()) {
-                    is_there(line).unwrap_or_else(|word| panic!("{}: {line}: {word}", file.display()));
+                for line in commands_in_text(&std::fs::read_to_string(&file).unwrap()) {
+                    check_command_exists(line).unwrap_or_else(|word| panic!("{}: {line}: {word}", file.display()));
                     count += 1;
                 }
             }
@@ -334,7 +334,7 @@ mod tests {
     }
 
     /// Fails with the first word of the line that is neither one of our commands nor an option of it.
-    fn is_there(line: &str) -> Result<(), String> {
+    fn check_command_exists(line: &str) -> Result<(), String> {
         let all = Cli::command();
         let mut command = &all;
         for word in line.split_whitespace().skip(1).map(|word| word.trim_end_matches([',', '.', ':', ')'])) {

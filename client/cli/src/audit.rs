@@ -1,13 +1,13 @@
 //! `claviger audit`: a node's audit log, online and offline.
 
 use crate::failure::Failure;
-use crate::files::at;
-use crate::output::{Out, Report};
-use crate::settings::Settings;
+use crate::files::file_error;
+use crate::output::{CommandReport, Printer};
+use crate::settings::CliSettings;
 use crate::snapshot;
 use crate::x509;
 use clap::{ArgGroup, Args, Subcommand};
-use claviger_core::audit::{AuditLogReader, AuditLogSummary, AuditRecord, Head, OutcomeWord, SignedHead};
+use claviger_core::audit::{AuditLogHead, AuditLogReader, AuditLogSummary, AuditRecord, OutcomeCode, SignedHead};
 use claviger_core::name::{Lineage, VerifyingKey};
 use serde_json::{Value, json};
 use std::io::Read;
@@ -44,25 +44,25 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// What to do with audit logs.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum AuditVerb {
     /// Search the logs of all nodes.
     #[command(after_help = search::EXAMPLES)]
-    Search(search::Search),
+    Search(search::SearchArgs),
     /// Show the last records of one node's log.
     #[command(after_help = tail::EXAMPLES)]
-    Tail(tail::Tail),
+    Tail(tail::TailArgs),
     /// Find unusual use: far more decryptions or refusals than ever, or a key used for the first time.
     #[command(after_help = unusual::EXAMPLES)]
-    Unusual(unusual::Unusual),
+    Unusual(unusual::UnusualArgs),
     /// Verify a node's log, offline.
     #[command(after_help = VERIFY_EXAMPLES)]
-    Verify(Verify),
+    Verify(VerifyArgs),
 }
 
 /// Which audit log.
 #[derive(Args)]
 #[command(group(ArgGroup::new("signer").required(true).args(["key", "cert"])))]
-pub struct Verify {
+pub struct VerifyArgs {
     /// The files of the log, oldest first.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
@@ -83,32 +83,32 @@ pub struct Verify {
     snapshot: Option<PathBuf>,
 }
 
-pub async fn run(verb: Verb, settings: &Settings, out: &Out) -> Result<Report, Failure> {
+pub async fn run(verb: AuditVerb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     match verb {
-        Verb::Search(ask) => search::run(&ask, settings, out).await,
-        Verb::Tail(ask) => tail::run(&ask, settings, out).await,
-        Verb::Unusual(ask) => unusual::run(&ask, settings, out).await,
-        Verb::Verify(ask) => verify(&ask),
+        AuditVerb::Search(args) => search::run(&args, settings, out).await,
+        AuditVerb::Tail(args) => tail::run(&args, settings, out).await,
+        AuditVerb::Unusual(args) => unusual::run(&args, settings, out).await,
+        AuditVerb::Verify(args) => verify(&args),
     }
 }
 
-fn verify(ask: &Verify) -> Result<Report, Failure> {
-    let signer = signer(ask)?;
-    let known = ask.snapshot.as_deref().map(|path| known_head(path, &signer)).transpose()?;
+fn verify(args: &VerifyArgs) -> Result<CommandReport, Failure> {
+    let signer = signer_key(args)?;
+    let known = args.snapshot.as_deref().map(|path| head_from_snapshot(path, &signer)).transpose()?;
     let sought = known.map_or(0, |head| head.number);
-    let (mut reader, mut removals) = (AuditLogReader::new(signer, ask.lineage).seeking(sought), Vec::new());
-    for (nth, path) in ask.files.iter().enumerate() {
+    let (mut reader, mut removals) = (AuditLogReader::new(signer, args.lineage).with_sought_record(sought), Vec::new());
+    for (nth, path) in args.files.iter().enumerate() {
         if nth > 0 {
-            reader.next_file().map_err(|broken| at(&ask.files[nth - 1], broken))?;
+            reader.next_file().map_err(|broken| file_error(&args.files[nth - 1], broken))?;
         }
-        feed(&mut reader, path, &mut removals)?;
+        feed_file(&mut reader, path, &mut removals)?;
     }
     let summary = reader.finish();
     if let Some(head) = &known {
-        reaches(&summary, head)?;
+        check_contains_head(&summary, head)?;
     }
-    let covered = covered(&summary, ask.first, &removals)?;
-    let mut report = Report::new(summary_json(&summary, &covered), summary_text(&summary, &covered));
+    let coverage = signed_coverage(&summary, args.first, &removals)?;
+    let mut report = CommandReport::new(summary_json(&summary, &coverage), summary_text(&summary, &coverage));
     if let Some(head) = known {
         report.text += &format!("the newest record that the snapshot knows is in the files: {}\n", head.number);
         report.json["snapshot_head"] = json!(head.number);
@@ -117,35 +117,35 @@ fn verify(ask: &Verify) -> Result<Report, Failure> {
 }
 
 /// The newest signed head of this node's log that the snapshot holds.
-fn known_head(path: &Path, signer: &VerifyingKey) -> Result<Head, Failure> {
-    let heads = snapshot::read(path)?.audit_heads;
+fn head_from_snapshot(path: &Path, signer: &VerifyingKey) -> Result<AuditLogHead, Failure> {
+    let heads = snapshot::read_and_verify(path)?.audit_heads;
     heads.iter().find(|signed| signed.verify(signer)).map(|signed| signed.head).ok_or_else(|| {
-        at(path, "holds no signature of this node's log")
-            .next("check that the snapshot is of the same cluster, and that --cert or --key is this node's")
+        file_error(path, "holds no signature of this node's log")
+            .with_next_step("check that the snapshot is of the same cluster, and that --cert or --key is this node's")
     })
 }
 
 /// Checks that the files hold the newest record that the snapshot knows.
-fn reaches(summary: &AuditLogSummary, known: &Head) -> Result<(), Failure> {
-    let (number, last) = (known.number, summary.first + summary.pages.saturating_sub(1));
-    match summary.found {
+fn check_contains_head(summary: &AuditLogSummary, known: &AuditLogHead) -> Result<(), Failure> {
+    let (number, last) = (known.number, summary.first + summary.records.saturating_sub(1));
+    match summary.sought_hash {
         Some(hash) if hash == known.hash => Ok(()),
         Some(_) => Err(Failure::new(format!(
             "record {number} is not the one that the node had signed when the snapshot was saved: these files were \
              changed"
         ))
-        .next("keep the files as they are: they are evidence")),
+        .with_next_step("keep the files as they are: they are evidence")),
         None if number < summary.first => Err(Failure::new(format!(
             "the snapshot knows records up to {number}, but these files begin with record {}: there is nothing to \
              compare",
             summary.first
         ))
-        .next("name the older files, too, or a newer snapshot")),
+        .with_next_step("name the older files, too, or a newer snapshot")),
         None => Err(Failure::new(format!(
             "records {} to {number} are missing: the snapshot knows them, but these files end earlier",
             last + 1
         ))
-        .next("name the newest files, too; if there are no others, records were removed")),
+        .with_next_step("name the newest files, too; if there are no others, records were removed")),
     }
 }
 
@@ -153,23 +153,23 @@ fn reaches(summary: &AuditLogSummary, known: &Head) -> Result<(), Failure> {
 type Removal = (u64, u64);
 
 /// Records that a signed head covers.
-struct Covered {
+struct SignedCoverage {
     head: SignedHead,
     /// Records that the node has removed itself, according to its log.
     removed: u64,
     /// Records in these files that the head covers.
-    pages: u64,
+    records: u64,
     /// Records after the head. The hash chain does not prove them: anyone can compute it.
     uncovered: u64,
 }
 
-fn covered(summary: &AuditLogSummary, first: u64, removals: &[Removal]) -> Result<Covered, Failure> {
+fn signed_coverage(summary: &AuditLogSummary, first: u64, removals: &[Removal]) -> Result<SignedCoverage, Failure> {
     let begins = summary.first;
     let head = summary.head.filter(|signed| signed.head.number >= begins).ok_or_else(|| {
-        let bare = Failure::new("the node has signed none of these records, so anyone could have written them");
-        bare.next("name the newer files, too: a node signs its log every second while it is open")
+        let failure = Failure::new("the node has signed none of these records, so anyone could have written them");
+        failure.with_next_step("name the newer files, too: a node signs its log every second while it is open")
     })?;
-    let signed = removals.iter().filter(|(page, _)| *page <= head.head.number);
+    let signed = removals.iter().filter(|(record, _)| *record <= head.head.number);
     let removed = signed.map(|(_, gone)| *gone).max().unwrap_or(0);
     let first = first.max(removed + 1);
     if begins > first {
@@ -177,70 +177,71 @@ fn covered(summary: &AuditLogSummary, first: u64, removals: &[Removal]) -> Resul
             "records {first} to {} are missing: these files begin with record {begins}",
             begins - 1
         ));
-        return Err(missing.next(format!(
+        return Err(missing.with_next_step(format!(
             "name all files of the log, oldest first; if older ones are kept elsewhere, verify them there, and these \
              with --first {begins}"
         )));
     }
-    let pages = head.head.number + 1 - begins;
-    Ok(Covered { head, removed, pages, uncovered: summary.pages - pages })
+    let records = head.head.number + 1 - begins;
+    Ok(SignedCoverage { head, removed, records, uncovered: summary.records - records })
 }
 
-fn signer(ask: &Verify) -> Result<VerifyingKey, Failure> {
-    match (&ask.key, &ask.cert) {
+fn signer_key(args: &VerifyArgs) -> Result<VerifyingKey, Failure> {
+    match (&args.key, &args.cert) {
         (Some(text), _) => text.parse().map_err(|bad| Failure::new(format!("--key: {bad}"))),
         (None, Some(path)) => {
-            let key = x509::read(path)?.swap_remove(0).public_key;
-            key.try_into().map(VerifyingKey).map_err(|_| at(path, "has no Ed25519 key"))
+            let key = x509::read_certificates(path)?.swap_remove(0).public_key;
+            key.try_into().map(VerifyingKey).map_err(|_| file_error(path, "has no Ed25519 key"))
         }
         (None, None) => Err(Failure::new("give --key or --cert")),
     }
 }
 
-fn feed(reader: &mut AuditLogReader, path: &Path, removals: &mut Vec<Removal>) -> Result<(), Failure> {
-    let mut file = std::fs::File::open(path).map_err(|e| at(path, e))?;
+fn feed_file(reader: &mut AuditLogReader, path: &Path, removals: &mut Vec<Removal>) -> Result<(), Failure> {
+    let mut file = std::fs::File::open(path).map_err(|e| file_error(path, e))?;
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
-        let count = file.read(&mut chunk).map_err(|e| at(path, e))?;
+        let count = file.read(&mut chunk).map_err(|e| file_error(path, e))?;
         if count == 0 {
             return Ok(());
         }
         let broken = |broken| {
-            at(path, broken).next("keep the file as it is: it is evidence; compare it with a snapshot (--snapshot)")
+            file_error(path, broken)
+                .with_next_step("keep the file as it is: it is evidence; compare it with a snapshot (--snapshot)")
         };
-        let mut each = |page: AuditRecord| {
-            if page.outcome == OutcomeWord::Removed {
-                removals.push((page.number, page.count));
+        let mut each = |record: AuditRecord| {
+            if record.outcome == OutcomeCode::Removed {
+                removals.push((record.number, record.count));
             }
         };
         reader.feed(&chunk[..count], &mut each).map_err(broken)?;
     }
 }
 
-fn summary_json(summary: &AuditLogSummary, covered: &Covered) -> Value {
-    let head = &covered.head.head;
+fn summary_json(summary: &AuditLogSummary, coverage: &SignedCoverage) -> Value {
+    let head = &coverage.head.head;
     json!({
         "verified": true,
         "first": summary.first,
-        "pages": summary.pages,
-        "covered": covered.pages,
-        "removed": covered.removed,
+        "pages": summary.records,
+        "covered": coverage.records,
+        "removed": coverage.removed,
         "signed_head": { "number": head.number, "hash": head.hash.to_string(), "time": head.time.to_string() },
         "torn": summary.torn,
     })
 }
 
-fn summary_text(summary: &AuditLogSummary, covered: &Covered) -> String {
-    let Head { node, number, time, .. } = covered.head.head;
+fn summary_text(summary: &AuditLogSummary, coverage: &SignedCoverage) -> String {
+    let AuditLogHead { node, number, time, .. } = coverage.head.head;
     let mut text = format!(
         "good: records {} to {number}, none missing, none changed; signed by node {node} at {time}\n",
         summary.first
     );
-    if covered.removed > 0 {
-        text += &format!("the node removed records 1 to {}: they were older than its `keep_days`\n", covered.removed);
+    if coverage.removed > 0 {
+        text += &format!("the node removed records 1 to {}: they were older than its `keep_days`\n", coverage.removed);
     }
-    if covered.uncovered > 0 {
-        let last = number + covered.uncovered;
+    if coverage.uncovered > 0 {
+        let last = number + coverage.uncovered;
         text += &format!(
             "not covered: records {} to {last}: the node has not signed them yet, so they may be forged\n",
             number + 1

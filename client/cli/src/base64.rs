@@ -32,7 +32,7 @@ impl<W: AsyncWrite + Unpin> Encoder<W> {
         Encoder { to, rest: Vec::new(), lines: Vec::new(), written: 0 }
     }
 
-    fn poll_lines(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+    fn poll_write_lines(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         while self.written < self.lines.len() {
             match ready!(Pin::new(&mut self.to).poll_write(cx, &self.lines[self.written..]))? {
                 0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
@@ -47,7 +47,7 @@ impl<W: AsyncWrite + Unpin> Encoder<W> {
 
 impl<W: AsyncWrite + Unpin> AsyncWrite for Encoder<W> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize>> {
-        ready!(self.poll_lines(cx))?;
+        ready!(self.poll_write_lines(cx))?;
         self.rest.extend_from_slice(bytes);
         let whole = self.rest.len() / LINE_BYTES * LINE_BYTES;
         self.lines = encode(&self.rest[..whole]);
@@ -56,14 +56,14 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Encoder<W> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        ready!(self.poll_lines(cx))?;
+        ready!(self.poll_write_lines(cx))?;
         Pin::new(&mut self.to).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let last = encode(&std::mem::take(&mut self.rest));
         self.lines.extend(last);
-        ready!(self.poll_lines(cx))?;
+        ready!(self.poll_write_lines(cx))?;
         Pin::new(&mut self.to).poll_shutdown(cx)
     }
 }
@@ -88,7 +88,7 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
         Decoder { from, piece, offset: 0, symbols, padded: false, decoded, taken: 0, ended: false }
     }
 
-    fn take(&mut self, count: usize) -> Result<()> {
+    fn decode_piece(&mut self, count: usize) -> Result<()> {
         for (at, byte) in self.piece[..count].iter().copied().enumerate() {
             let offset = self.offset + at;
             match byte {
@@ -97,7 +97,7 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
                 b'=' => self.padded = true,
                 b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'+' | b'/' if !self.padded => self.symbols.push(byte),
                 _ => {
-                    return Err(invalid(format!(
+                    return Err(invalid_data_error(format!(
                         "is not Base64 from byte {offset} on; if it is binary, leave --base64 out"
                     )));
                 }
@@ -108,7 +108,8 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
         let whole = self.symbols.len() / 4 * 4;
         let ready = if self.ended { self.symbols.len() } else { whole };
         let decoded = BASE64_NOPAD.decode(&self.symbols[..ready]);
-        self.decoded = decoded.map_err(|_| invalid("is cut off: its last Base64 characters are missing".into()))?;
+        self.decoded =
+            decoded.map_err(|_| invalid_data_error("is cut off: its last Base64 characters are missing".into()))?;
         self.taken = 0;
         self.symbols.drain(..ready);
         Ok(())
@@ -122,7 +123,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for Decoder<R> {
             let mut piece = ReadBuf::new(&mut this.piece);
             ready!(Pin::new(&mut this.from).poll_read(cx, &mut piece))?;
             let count = piece.filled().len();
-            this.take(count)?;
+            this.decode_piece(count)?;
         }
         let count = to.remaining().min(this.decoded.len() - this.taken);
         to.put_slice(&this.decoded[this.taken..this.taken + count]);
@@ -131,7 +132,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for Decoder<R> {
     }
 }
 
-fn invalid(what: String) -> Error {
+fn invalid_data_error(what: String) -> Error {
     Error::new(ErrorKind::InvalidData, what)
 }
 
@@ -140,14 +141,14 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    async fn decoded(text: &[u8]) -> Result<Vec<u8>> {
+    async fn decode(text: &[u8]) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         Decoder::new(text).read_to_end(&mut bytes).await?;
         Ok(bytes)
     }
 
     #[tokio::test]
-    async fn what_is_written_in_pieces_reads_back() {
+    async fn base64_written_in_pieces_round_trips() {
         for bytes in [0, 1, 56, 57, 58, 200_000] {
             let all: Vec<u8> = (0..bytes).map(|n| (n % 251) as u8).collect();
             let mut to = Encoder::new(Vec::new());
@@ -157,26 +158,26 @@ mod tests {
             to.shutdown().await.unwrap();
             assert!(to.to == encode(&all), "{bytes}");
             assert!(to.to.split(|byte| *byte == b'\n').all(|line| line.len() <= 76));
-            assert!(decoded(&to.to).await.unwrap() == all, "{bytes}");
+            assert!(decode(&to.to).await.unwrap() == all, "{bytes}");
         }
     }
 
     #[tokio::test]
-    async fn text_that_passed_through_other_programs_reads_back() {
+    async fn decoder_accepts_whitespace_bom_and_missing_padding() {
         for text in ["aGVsbG8=", "aGVsbG8", "\u{feff}aGVs\r\nbG8=\r\n", "  aGVs bG8= \n\n"] {
-            assert_eq!(decoded(text.as_bytes()).await.unwrap(), b"hello", "{text:?}");
+            assert_eq!(decode(text.as_bytes()).await.unwrap(), b"hello", "{text:?}");
         }
     }
 
     #[tokio::test]
     async fn refuses_what_is_not_base64() {
-        for (text, why) in [
+        for (text, expected) in [
             (&b"CLAV\x01\x01"[..], "is not Base64 from byte 4 on"),
             (b"aGVsbG8=aGVs", "is not Base64 from byte 8 on"),
             (b"aGVs\xef", "is not Base64 from byte 4 on"),
             (b"aGVsb", "is cut off"),
         ] {
-            assert!(decoded(text).await.unwrap_err().to_string().starts_with(why), "{why}");
+            assert!(decode(text).await.unwrap_err().to_string().starts_with(expected), "{expected}");
         }
     }
 }

@@ -7,12 +7,12 @@ mod renew;
 mod signing_request;
 
 use crate::clock;
-use crate::display::counted;
+use crate::display::pluralize;
 use crate::failure::Failure;
-use crate::files::{self, Readers};
-use crate::output::{self, Report};
+use crate::files::{self, ReadableBy};
+use crate::output::{self, CommandReport};
 use crate::random;
-use crate::x509::{self, Facts, PEM_BYTES_MAX};
+use crate::x509::{self, CertificateFacts, PEM_BYTES_MAX};
 use clap::{Args, Subcommand, ValueEnum};
 use claviger_core::crypto::key_encoding;
 use claviger_core::name::{Identity, IdentityKind, Segment};
@@ -64,7 +64,7 @@ Examples:
 const SHOW_EXAMPLES: &str =
     "Examples:\n  claviger cert show pki/me.crt\n  claviger cert show pki/node1.crt --output json";
 
-const ONLY_PEERS: &str = "\nThis authority is for the connections between nodes. For callers make another one with --algorithm p256: some of \
+const PEERS_ONLY_NOTE: &str = "\nThis authority is for the connections between nodes. For callers make another one with --algorithm p256: some of \
                           their TLS libraries do not support ed25519.";
 
 /// Largest difference between the clocks of two hosts at which a new certificate is valid at once, in seconds.
@@ -78,24 +78,24 @@ const CUSTODIAN_DAYS: u64 = 400;
 
 /// What to do with certificates.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum CertVerb {
     /// Make an authority.
     #[command(after_help = CREATE_EXAMPLES)]
-    CreateCa(CreateCa),
+    CreateCa(CreateCaArgs),
     /// Issue a certificate, for a new key or for a signing request.
     #[command(visible_alias = "sign", after_help = ISSUE_EXAMPLES)]
-    Issue(Issue),
+    Issue(IssueArgs),
     /// Renew a certificate: the same key and the same names, valid from now on.
     #[command(after_help = renew::EXAMPLES)]
-    Renew(renew::Renew),
+    Renew(renew::RenewArgs),
     /// Show the contents of certificates.
     #[command(after_help = SHOW_EXAMPLES)]
-    Show(Show),
+    Show(CertShowArgs),
 }
 
 /// An algorithm of keys.
 #[derive(Clone, Copy, ValueEnum)]
-enum Algorithm {
+enum CertAlgorithm {
     /// Ed25519 (RFC 8410).
     Ed25519,
     /// ECDSA on P-256 with SHA-256.
@@ -104,7 +104,7 @@ enum Algorithm {
 
 /// A new authority.
 #[derive(Args)]
-pub struct CreateCa {
+pub struct CreateCaArgs {
     /// The folder for ca.crt and ca.key; created if it is missing.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
@@ -113,7 +113,7 @@ pub struct CreateCa {
     name: Option<String>,
     /// The algorithm of its key, and of the certificates that it issues [default: ed25519].
     #[arg(long, value_enum)]
-    algorithm: Option<Algorithm>,
+    algorithm: Option<CertAlgorithm>,
     /// How long it is valid, in days.
     #[arg(long, value_name = "DAYS", default_value_t = 3_650, value_parser = clap::value_parser!(u64).range(1..=36_500))]
     days: u64,
@@ -124,7 +124,7 @@ pub struct CreateCa {
 
 /// A new certificate.
 #[derive(Args)]
-pub struct Issue {
+pub struct IssueArgs {
     /// The authority's folder, as create-ca made it.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
@@ -168,132 +168,139 @@ pub struct Issue {
 
 /// Which certificates to show.
 #[derive(Args)]
-pub struct Show {
+pub struct CertShowArgs {
     /// Certificates in PEM.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 }
 
-impl CreateCa {
+impl CreateCaArgs {
     /// The authority's name. By default it contains the name of the folder, so that certificates of the two authorities
     /// show different issuers.
-    fn called(&self) -> String {
+    fn authority_name(&self) -> String {
         let folder = || self.out.file_name().map_or_else(String::new, |name| format!(" {}", name.to_string_lossy()));
         self.name.clone().unwrap_or_else(|| format!("Claviger CA{}", folder()))
     }
 }
 
-pub fn run(verb: Verb) -> Result<Report, Failure> {
+pub fn run(verb: CertVerb) -> Result<CommandReport, Failure> {
     match verb {
-        Verb::CreateCa(ask) => create_ca(&ask),
-        Verb::Issue(ask) => issue(&ask),
-        Verb::Renew(ask) => renew::run(&ask),
-        Verb::Show(ask) => show(&ask),
+        CertVerb::CreateCa(args) => create_ca(&args),
+        CertVerb::Issue(args) => issue(&args),
+        CertVerb::Renew(args) => renew::run(&args),
+        CertVerb::Show(args) => show(&args),
     }
 }
 
-fn create_ca(ask: &CreateCa) -> Result<Report, Failure> {
-    let (certificate_file, key_file) = (ask.out.join("ca.crt"), ask.out.join("ca.key"));
-    files::refuse_existing(&[&certificate_file, &key_file], ask.force)?;
-    let mut params = params(&ask.called(), now_s() + ask.days * DAY_S);
+fn create_ca(args: &CreateCaArgs) -> Result<CommandReport, Failure> {
+    let (certificate_file, key_file) = (args.out.join("ca.crt"), args.out.join("ca.key"));
+    files::refuse_existing(&[&certificate_file, &key_file], args.force)?;
+    let mut params = base_params(&args.authority_name(), now_s() + args.days * DAY_S);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = new_key(match ask.algorithm {
-        None | Some(Algorithm::Ed25519) => &PKCS_ED25519,
-        Some(Algorithm::P256) => &PKCS_ECDSA_P256_SHA256,
+    let key = generate_key(match args.algorithm {
+        None | Some(CertAlgorithm::Ed25519) => &PKCS_ED25519,
+        Some(CertAlgorithm::P256) => &PKCS_ECDSA_P256_SHA256,
     })?;
-    let certificate = params.self_signed(&key).map_err(unmade)?;
-    files::folder(&ask.out)?;
-    keep_copies(&certificate_file, &key_file)?;
+    let certificate = params.self_signed(&key).map_err(generation_error)?;
+    files::create_private_dir(&args.out)?;
+    back_up_key_and_certificate(&certificate_file, &key_file)?;
     write_key(&key_file, &key)?;
-    files::replace(&certificate_file, certificate.pem().as_bytes(), Readers::Anyone)?;
-    let mut report = reported(&certificate_file, Some(&key_file), certificate.der())?;
-    if ask.algorithm.is_none() {
-        report.text += ONLY_PEERS;
+    files::write_atomically(&certificate_file, certificate.pem().as_bytes(), ReadableBy::Anyone)?;
+    let mut report = certificate_report(&certificate_file, Some(&key_file), certificate.der())?;
+    if args.algorithm.is_none() {
+        report.text += PEERS_ONLY_NOTE;
     }
     Ok(report)
 }
 
-fn issue(ask: &Issue) -> Result<Report, Failure> {
-    let (certificate_file, key_file) = (with_extension(&ask.out, "crt"), with_extension(&ask.out, "key"));
+fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
+    let (certificate_file, key_file) = (append_extension(&args.out, "crt"), append_extension(&args.out, "key"));
     let new: &[&Path] =
-        if ask.key.is_some() || ask.csr.is_some() { &[&certificate_file] } else { &[&certificate_file, &key_file] };
-    files::refuse_existing(new, ask.force).map_err(|exists| {
-        exists.next(format!(
+        if args.key.is_some() || args.csr.is_some() { &[&certificate_file] } else { &[&certificate_file, &key_file] };
+    files::refuse_existing(new, args.force).map_err(|exists| {
+        exists.with_next_step(format!(
             "renew it with `claviger cert renew {} --ca {}`; or choose another place, or replace it with --force",
             certificate_file.display(),
-            ask.ca.display()
+            args.ca.display()
         ))
     })?;
-    let identity = identity(ask)?;
-    let replaced = x509::read(&certificate_file).ok().map(|mut all| all.swap_remove(0));
+    let identity = identity_from_args(args)?;
+    let replaced = x509::read_certificates(&certificate_file).ok().map(|mut all| all.swap_remove(0));
     // A node's key is its identity in the cluster: the node cannot start with another one.
     let is_same_node =
         identity.kind == IdentityKind::Node && replaced.as_ref().is_none_or(|old| old.uris == [identity.to_string()]);
-    let keeps_key = is_same_node && new.len() == 2 && key_file.exists() && !ask.new_key;
-    let (issuer, authority) = authority(&ask.ca)?;
-    let leaf = leaf(&identity, &ask.dns, &ask.ip, until(ask.days, usual_seconds(identity.kind), &authority)?)?;
-    let (certificate, made_key) = match &ask.csr {
-        Some(file) => (leaf.signed_by(&signing_request::public_key(file)?, &issuer), None),
+    let keeps_key = is_same_node && new.len() == 2 && key_file.exists() && !args.new_key;
+    let (issuer, authority) = load_authority(&args.ca)?;
+    let leaf = leaf_params(
+        &identity,
+        &args.dns,
+        &args.ip,
+        compute_not_after_s(args.days, default_lifetime_s(identity.kind), &authority)?,
+    )?;
+    let (certificate, made_key) = match &args.csr {
+        Some(file) => (leaf.signed_by(&signing_request::read_public_key(file)?, &issuer), None),
         None if keeps_key => {
             let other_key = "give --new-key to replace it; the key in [tls.peers] of a node that has run must stay";
-            let key = key_of(&key_file).map_err(|why| if why.next.is_some() { why } else { why.next(other_key) })?;
+            let key = read_key(&key_file)
+                .map_err(|error| if error.next.is_some() { error } else { error.with_next_step(other_key) })?;
             if key.algorithm() != issuer.key().algorithm() {
-                return Err(files::at(&key_file, "has another algorithm than the authority in --ca").next(other_key));
+                return Err(files::file_error(&key_file, "has another algorithm than the authority in --ca")
+                    .with_next_step(other_key));
             }
             output::warn(&format!("{} is kept, as it is a node's key; --new-key replaces it", key_file.display()));
             (leaf.signed_by(&key, &issuer), None)
         }
         None => {
             let algorithm = issuer.key().algorithm();
-            let key = ask.key.as_deref().map_or_else(|| new_key(algorithm), key_of)?;
+            let key = args.key.as_deref().map_or_else(|| generate_key(algorithm), read_key)?;
             if key.algorithm() != algorithm {
                 return Err(Failure::new("--key: the key's algorithm is not that of the authority"));
             }
-            (leaf.signed_by(&key, &issuer), ask.key.is_none().then_some(key))
+            (leaf.signed_by(&key, &issuer), args.key.is_none().then_some(key))
         }
     };
-    let certificate = certificate.map_err(unmade)?;
+    let certificate = certificate.map_err(generation_error)?;
     if let Some(folder) = certificate_file.parent().filter(|f| !f.as_os_str().is_empty()) {
-        files::folder(folder)?;
+        files::create_private_dir(folder)?;
     }
     if let Some(key) = &made_key {
         // Only a caller's own key is replaced without a backup: that is done after the key has leaked.
         if is_same_node || replaced.as_ref().is_some_and(|old| old.uris != [identity.to_string()]) {
-            keep_copies(&certificate_file, &key_file)?;
+            back_up_key_and_certificate(&certificate_file, &key_file)?;
         }
         write_key(&key_file, key)?;
     }
-    files::replace(&certificate_file, certificate.pem().as_bytes(), Readers::Anyone)?;
-    if let Some(old) = replaced.filter(|old| !old.hosts.is_empty() && ask.dns.is_empty() && ask.ip.is_empty()) {
+    files::write_atomically(&certificate_file, certificate.pem().as_bytes(), ReadableBy::Anyone)?;
+    if let Some(old) = replaced.filter(|old| !old.hosts.is_empty() && args.dns.is_empty() && args.ip.is_empty()) {
         output::warn(&format!(
             "the new certificate lacks the hosts of the old one, {}; give --dns or --ip",
             old.hosts.join(", ")
         ));
     }
-    reported(&certificate_file, (made_key.is_some() || keeps_key).then_some(&key_file), certificate.der())
+    certificate_report(&certificate_file, (made_key.is_some() || keeps_key).then_some(&key_file), certificate.der())
 }
 
 /// Copies a key that is about to be replaced, and its certificate, to names that are free.
-fn keep_copies(certificate_file: &Path, key_file: &Path) -> Result<(), Failure> {
+fn back_up_key_and_certificate(certificate_file: &Path, key_file: &Path) -> Result<(), Failure> {
     if !key_file.exists() {
         return Ok(());
     }
-    let names = |number: u64| [certificate_file, key_file].map(|file| with_extension(file, &format!("old-{number}")));
+    let names = |number: u64| [certificate_file, key_file].map(|file| append_extension(file, &format!("old-{number}")));
     let is_free = |copies: &[PathBuf; 2]| copies.iter().all(|copy| copy.symlink_metadata().is_err());
     let [certificate_copy, key_copy] =
         (1..).map(names).find(is_free).expect("a folder has fewer files than there are numbers");
-    files::replace(&key_copy, &files::read(key_file, PEM_BYTES_MAX)?, Readers::Owner)?;
+    files::write_atomically(&key_copy, &files::read(key_file, PEM_BYTES_MAX)?, ReadableBy::Owner)?;
     if certificate_file.exists() {
-        files::replace(&certificate_copy, &files::read(certificate_file, PEM_BYTES_MAX)?, Readers::Anyone)?;
+        files::write_atomically(&certificate_copy, &files::read(certificate_file, PEM_BYTES_MAX)?, ReadableBy::Anyone)?;
     }
     output::warn(&format!("{} is replaced; the old key is now in {}", key_file.display(), key_copy.display()));
     Ok(())
 }
 
-fn identity(ask: &Issue) -> Result<Identity, Failure> {
+fn identity_from_args(args: &IssueArgs) -> Result<Identity, Failure> {
     let bad = |what: &str, bad| Failure::new(format!("{what}: {bad}"));
-    let identity = match (&ask.uri, &ask.domain, &ask.kind, &ask.name) {
+    let identity = match (&args.uri, &args.domain, &args.kind, &args.name) {
         (Some(uri), ..) => uri.parse().map_err(|b| bad("--uri", b))?,
         (None, Some(domain), Some(kind), Some(name)) => Identity {
             domain: domain.parse::<Segment>().map_err(|b| bad("--domain", b))?,
@@ -310,13 +317,13 @@ fn identity(ask: &Issue) -> Result<Identity, Failure> {
     }
 }
 
-fn leaf(
+fn leaf_params(
     identity: &Identity,
     dns_names: &[String],
     addresses: &[IpAddr],
     until_s: u64,
 ) -> Result<CertificateParams, Failure> {
-    let mut params = params(&format!("{} {}", identity.kind.word(), identity.name), until_s);
+    let mut params = base_params(&format!("{} {}", identity.kind.as_str(), identity.name), until_s);
     let text = |t: &str| t.try_into().map_err(|_| Failure::new("a DNS name is plain ASCII"));
     params.subject_alt_names = vec![SanType::URI(text(&identity.to_string())?)];
     for dns in dns_names {
@@ -333,11 +340,11 @@ fn leaf(
 }
 
 /// The common part of all certificates: a name, a random serial number (RFC 5280 §4.1.2.2), a validity.
-fn params(name: &str, until_s: u64) -> CertificateParams {
+fn base_params(name: &str, until_s: u64) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    let mut serial = random::fresh::<16>().spend();
+    let mut serial = random::fresh_bytes::<16>().into_bytes();
     serial[0] = serial[0] & 0x7f | 0x40; // positive, and always of 16 bytes
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
@@ -346,72 +353,73 @@ fn params(name: &str, until_s: u64) -> CertificateParams {
     params
 }
 
-fn usual_seconds(kind: IdentityKind) -> u64 {
+fn default_lifetime_s(kind: IdentityKind) -> u64 {
     DAY_S * if kind == IdentityKind::Custodian { CUSTODIAN_DAYS } else { ISSUE_DAYS }
 }
 
 /// The end of validity, in seconds since 1970: after `days`, or else after `default_s`; never after that of the
 /// authority.
-fn until(days: Option<u64>, usual_s: u64, authority: &Facts) -> Result<u64, Failure> {
+fn compute_not_after_s(days: Option<u64>, default_s: u64, authority: &CertificateFacts) -> Result<u64, Failure> {
     let ends = authority.not_after.0 / 1_000;
     let left = ends.saturating_sub(now_s());
     match days {
         _ if left == 0 => {
-            Err(Failure::new("the authority has expired").next("make a new one with `claviger cert create-ca`"))
+            Err(Failure::new("the authority has expired")
+                .with_next_step("make a new one with `claviger cert create-ca`"))
         }
-        None => Ok(ends.min(now_s() + usual_s)),
-        Some(days) if days * DAY_S > left => {
-            Err(Failure::new("the certificate would outlive its authority").next(match left / DAY_S {
+        None => Ok(ends.min(now_s() + default_s)),
+        Some(days) if days * DAY_S > left => Err(Failure::new("the certificate would outlive its authority")
+            .with_next_step(match left / DAY_S {
                 0 => "the authority expires within a day: make a new one".to_owned(),
-                most => format!("ask for at most {}, or make a new authority", counted(most, "day")),
-            }))
-        }
+                most => format!("ask for at most {}, or make a new authority", pluralize(most, "day")),
+            })),
         Some(days) => Ok(now_s() + days * DAY_S),
     }
 }
 
 /// Reads the authority in a folder, and checks that its key and its certificate match.
-fn authority(folder: &Path) -> Result<(rcgen::Issuer<'static, KeyPair>, Facts), Failure> {
+fn load_authority(folder: &Path) -> Result<(rcgen::Issuer<'static, KeyPair>, CertificateFacts), Failure> {
     let (certificate_file, key_file) = (folder.join("ca.crt"), folder.join("ca.key"));
-    let text = files::text(&certificate_file, PEM_BYTES_MAX)?;
-    let facts = x509::read(&certificate_file)?.swap_remove(0);
+    let text = files::read_text(&certificate_file, PEM_BYTES_MAX)?;
+    let facts = x509::read_certificates(&certificate_file)?.swap_remove(0);
     if !facts.authority {
-        return Err(files::at(&certificate_file, "is not the certificate of an authority"));
+        return Err(files::file_error(&certificate_file, "is not the certificate of an authority"));
     }
-    let key = key_of(&key_file)?;
+    let key = read_key(&key_file)?;
     if rcgen::PublicKeyData::der_bytes(&key) != facts.public_key {
-        return Err(files::at(&key_file, "is not the key of ca.crt"));
+        return Err(files::file_error(&key_file, "is not the key of ca.crt"));
     }
-    let issuer = Issuer::from_ca_cert_pem(&text, key).map_err(|_| files::at(&certificate_file, "cannot issue"))?;
+    let issuer =
+        Issuer::from_ca_cert_pem(&text, key).map_err(|_| files::file_error(&certificate_file, "cannot issue"))?;
     Ok((issuer, facts))
 }
 
-fn new_key(algorithm: &'static SignatureAlgorithm) -> Result<KeyPair, Failure> {
-    KeyPair::generate_for(algorithm).map_err(unmade)
+fn generate_key(algorithm: &'static SignatureAlgorithm) -> Result<KeyPair, Failure> {
+    KeyPair::generate_for(algorithm).map_err(generation_error)
 }
 
 /// Reads an existing private key. Fails if other users can read the file.
-fn key_of(path: &Path) -> Result<KeyPair, Failure> {
-    let text = files::private_text(path, PEM_BYTES_MAX)?;
-    let key = KeyPair::from_pem(&text).map_err(|_| files::at(path, "holds no private key in PEM"))?;
+fn read_key(path: &Path) -> Result<KeyPair, Failure> {
+    let text = files::read_private_text(path, PEM_BYTES_MAX)?;
+    let key = KeyPair::from_pem(&text).map_err(|_| files::file_error(path, "holds no private key in PEM"))?;
     let known = [&PKCS_ED25519, &PKCS_ECDSA_P256_SHA256].contains(&key.algorithm());
-    if known { Ok(key) } else { Err(files::at(path, "is neither an Ed25519 nor a P-256 key")) }
+    if known { Ok(key) } else { Err(files::file_error(path, "is neither an Ed25519 nor a P-256 key")) }
 }
 
 /// Writes Ed25519 keys in version 1 of PKCS #8: OpenSSL before 3.2 cannot read version 2, which rcgen writes.
 fn write_key(path: &Path, key: &KeyPair) -> Result<(), Failure> {
     if key.algorithm() != &PKCS_ED25519 {
-        return files::replace(path, Zeroizing::new(key.serialize_pem()).as_bytes(), Readers::Owner);
+        return files::write_atomically(path, Zeroizing::new(key.serialize_pem()).as_bytes(), ReadableBy::Owner);
     }
     let der = Zeroizing::new(key.serialize_der());
     let seed =
         key_encoding::ed25519_seed(&der).ok_or_else(|| Failure::new("the key that was made cannot be written"))?;
     let version_1 = key_encoding::ed25519_pkcs8(seed.expose());
     let text = Zeroizing::new(pem::encode(&pem::Pem::new("PRIVATE KEY", version_1.expose())));
-    files::replace(path, text.as_bytes(), Readers::Owner)
+    files::write_atomically(path, text.as_bytes(), ReadableBy::Owner)
 }
 
-fn unmade(cause: rcgen::Error) -> Failure {
+fn generation_error(cause: rcgen::Error) -> Failure {
     Failure::new(format!("the certificate cannot be made: {cause}"))
 }
 
@@ -420,31 +428,32 @@ fn now_s() -> u64 {
 }
 
 /// `pki/node.1` and `crt` make `pki/node.1.crt`: `.1` is part of the name, not an extension to replace.
-fn with_extension(prefix: &Path, extension: &str) -> PathBuf {
+fn append_extension(prefix: &Path, extension: &str) -> PathBuf {
     let mut name = prefix.as_os_str().to_owned();
     name.push(".");
     name.push(extension);
     name.into()
 }
 
-fn reported(certificate: &Path, key: Option<&PathBuf>, der: &[u8]) -> Result<Report, Failure> {
-    let facts = x509::facts(der).ok_or_else(|| Failure::new("the certificate that was made cannot be read back"))?;
-    let mut json = as_json(&facts);
+fn certificate_report(certificate: &Path, key: Option<&PathBuf>, der: &[u8]) -> Result<CommandReport, Failure> {
+    let facts = x509::parse_certificate(der)
+        .ok_or_else(|| Failure::new("the certificate that was made cannot be read back"))?;
+    let mut json = certificate_json(&facts);
     json["certificate_file"] = json!(certificate);
     json["key_file"] = json!(key);
     let mut text = format!("certificate  {}\n", certificate.display());
     if let Some(key) = key {
         text += &format!("private key  {} (mode 0600)\n", key.display());
     }
-    Ok(Report::new(json, text + &as_text(&facts)))
+    Ok(CommandReport::new(json, text + &certificate_text(&facts)))
 }
 
 /// Tells the user, once in a command, that their certificate is about to expire. The client reports an expired or unreadable one.
-pub fn warn_if_due(file: &Path) {
+pub fn warn_if_expiring(file: &Path) {
     static WARNED: Once = Once::new();
-    let (Ok(chain), now) = (x509::read(file), clock::now().0) else { return };
+    let (Ok(chain), now) = (x509::read_certificates(file), clock::now().0) else { return };
     let (from, until) = (chain[0].not_before, chain[0].not_after);
-    if now < until.0 && expiry::is_due(from.0, until.0, now) {
+    if now < until.0 && expiry::is_renewal_due(from.0, until.0, now) {
         let file = file.display();
         WARNED.call_once(|| {
             output::warn(&format!("your certificate {file} expires at {until}; have it renewed: `claviger cert renew`"))
@@ -452,24 +461,26 @@ pub fn warn_if_due(file: &Path) {
     }
 }
 
-fn show(ask: &Show) -> Result<Report, Failure> {
+fn show(args: &CertShowArgs) -> Result<CommandReport, Failure> {
     let mut all = Vec::new();
-    for file in &ask.files {
-        all.extend(x509::read(file)?.into_iter().map(|facts| (file.clone(), facts)));
+    for file in &args.files {
+        all.extend(x509::read_certificates(file)?.into_iter().map(|facts| (file.clone(), facts)));
     }
     let json: Vec<Value> =
-        all.iter().map(|(file, facts)| merged(as_json(facts), "certificate_file", json!(file))).collect();
-    let text: Vec<String> =
-        all.iter().map(|(file, facts)| format!("certificate  {}\n{}", file.display(), as_text(facts))).collect();
-    Ok(Report::new(Value::Array(json), text.join("\n")))
+        all.iter().map(|(file, facts)| with_field(certificate_json(facts), "certificate_file", json!(file))).collect();
+    let text: Vec<String> = all
+        .iter()
+        .map(|(file, facts)| format!("certificate  {}\n{}", file.display(), certificate_text(facts)))
+        .collect();
+    Ok(CommandReport::new(Value::Array(json), text.join("\n")))
 }
 
-fn merged(mut object: Value, key: &str, value: Value) -> Value {
+fn with_field(mut object: Value, key: &str, value: Value) -> Value {
     object[key] = value;
     object
 }
 
-pub fn as_json(facts: &Facts) -> Value {
+pub fn certificate_json(facts: &CertificateFacts) -> Value {
     json!({
         "uris": facts.uris, "hosts": facts.hosts, "authority": facts.authority, "subject": facts.subject,
         "issuer": facts.issuer, "key_hash": facts.key_hash.to_string(), "public_key": hex::encode(&facts.public_key),
@@ -477,13 +488,13 @@ pub fn as_json(facts: &Facts) -> Value {
     })
 }
 
-pub fn as_text(facts: &Facts) -> String {
+pub fn certificate_text(facts: &CertificateFacts) -> String {
     let who = if facts.authority { "an authority".to_owned() } else { facts.uris.join(", ") };
     let early = if facts.not_before.0 / 1_000 > now_s() { "  NOT VALID YET" } else { "" };
     let left = match (facts.not_after.0 / 1_000).checked_sub(now_s()).map(|left| left / DAY_S) {
         None => " EXPIRED".to_owned(),
         Some(0) => "(in less than a day)".to_owned(),
-        Some(days) => format!("(in {})", counted(days, "day")),
+        Some(days) => format!("(in {})", pluralize(days, "day")),
     };
     let mut text = format!("identity     {who}\nissuer       {}\nkey hash     {}\n", facts.issuer, facts.key_hash);
     if !facts.hosts.is_empty() {

@@ -10,7 +10,7 @@ const MAGIC_BASE64: &[u8] = b"Q0xBV";
 const MAGIC_HEX: &[u8] = b"434c4156";
 
 /// The first bytes of other files, what they are, and what to do with them.
-const OTHERS: &[(&[u8], &str, &str)] = &[
+const FOREIGN_FORMATS: &[(&[u8], &str, &str)] = &[
     (b"CLVS", "a Claviger snapshot", "`claviger operator snapshot inspect` shows what is in it"),
     (b"vault:v", "a ciphertext of Vault's transit engine", "decrypt it there, and encrypt it here"),
     (b"age-encryption.org/", "a file of age", "decrypt it with `age --decrypt`"),
@@ -24,7 +24,7 @@ const OTHERS: &[(&[u8], &str, &str)] = &[
 
 /// Fails if the file does not begin as a ciphertext, and says what it is. `head` is the beginning of the file `name`,
 /// or all of it.
-pub fn recognize(name: &str, head: &[u8]) -> Result<(), Failure> {
+pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
     let failure = |what: &str| Failure::new(format!("{name}: {what}"));
     if head.is_empty() {
         return Err(failure("is empty: there is no ciphertext in it"));
@@ -32,27 +32,29 @@ pub fn recognize(name: &str, head: &[u8]) -> Result<(), Failure> {
     if head.starts_with(MAGIC) {
         let (bytes, least) = (head.len(), CIPHERTEXT_EXTRA_BYTES);
         let cut = || failure(&format!("is cut off: it has {bytes} bytes, and no ciphertext has less than {least}"));
-        return if bytes < least { Err(cut().next("copy the whole file again")) } else { Ok(()) };
+        return if bytes < least { Err(cut().with_next_step("copy the whole file again")) } else { Ok(()) };
     }
-    if let Some((_, what, next)) = OTHERS.iter().find(|(magic, ..)| head.starts_with(magic)) {
-        return Err(failure(&format!("is no ciphertext of Claviger, but {what}")).next(*next));
+    if let Some((_, what, next)) = FOREIGN_FORMATS.iter().find(|(magic, ..)| head.starts_with(magic)) {
+        return Err(failure(&format!("is no ciphertext of Claviger, but {what}")).with_next_step(*next));
     }
     let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
     if text.starts_with(MAGIC_BASE64) {
-        return Err(failure("is a ciphertext as Base64 text").next("add --base64"));
+        return Err(failure("is a ciphertext as Base64 text").with_next_step("add --base64"));
     }
     let digits = text.strip_prefix(b"\\x").unwrap_or(text);
     if digits.get(..MAGIC_HEX.len()).is_some_and(|start| start.eq_ignore_ascii_case(MAGIC_HEX)) {
-        return Err(failure("is a ciphertext as hexadecimal digits").next("make it binary first: `xxd -r -p`"));
+        return Err(
+            failure("is a ciphertext as hexadecimal digits").with_next_step("make it binary first: `xxd -r -p`")
+        );
     }
-    if let Some(kind) = armor(text) {
+    if let Some(kind) = armor_label(text) {
         return Err(failure(&format!("is no ciphertext of Claviger, but armored text: {kind}")));
     }
     Err(failure("is not what claviger encrypt made"))
 }
 
 /// The KIND in `-----BEGIN KIND-----`.
-fn armor(text: &[u8]) -> Option<&str> {
+fn armor_label(text: &[u8]) -> Option<&str> {
     let line = text.strip_prefix(b"-----BEGIN ")?.split(|byte| byte.is_ascii_control()).next()?;
     std::str::from_utf8(line).ok()?.strip_suffix("-----")
 }
@@ -62,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_other_files_by_what_they_are() {
+    fn refuses_other_files_and_names_their_format() {
         for (head, what) in [
             (&b""[..], "is empty"),
             (b"CLAV\x01\x01\0\0 and no more", "is cut off: it has 20 bytes"),
@@ -76,10 +78,10 @@ mod tests {
             (b"\xff\xfeC\0L\0A\0V\0", "UTF-16"),
             (b"Dear Ada", "is not what claviger encrypt made"),
         ] {
-            let told = recognize("letter", head).unwrap_err().message;
-            assert!(told.starts_with("letter: ") && told.contains(what), "{told}");
+            let message = check_is_ciphertext("letter", head).unwrap_err().message;
+            assert!(message.starts_with("letter: ") && message.contains(what), "{message}");
         }
         let newer = [&b"CLAV\x02\x09"[..], &[0; 200]].concat();
-        assert_eq!(recognize("letter", &newer), Ok(()), "its node may know it");
+        assert_eq!(check_is_ciphertext("letter", &newer), Ok(()), "its node may know it");
     }
 }

@@ -8,22 +8,22 @@ use std::io::{BufRead, IsTerminal, Write, stderr, stdin};
 /// `warning` is a sentence about what is at stake, `action` an infinitive: "retire node 2".
 pub fn confirm(warning: &str, action: &str) -> Result<(), Failure> {
     match is_interactive() {
-        true => ask(warning, action),
-        false => Err(Failure::new(warning).next(format!("to {action} anyway, add --yes"))),
+        true => prompt_for_yes(warning, action),
+        false => Err(Failure::new(warning).with_next_step(format!("to {action} anyway, add --yes"))),
     }
 }
 
 /// Like [`confirm`], but proceeds if there is no terminal: scripts already used these commands before the prompt was
 /// added.
 pub fn confirm_at_terminal(warning: &str, action: &str) -> Result<(), Failure> {
-    if is_interactive() { ask(warning, action) } else { Ok(()) }
+    if is_interactive() { prompt_for_yes(warning, action) } else { Ok(()) }
 }
 
 fn is_interactive() -> bool {
     stdin().is_terminal() && stderr().is_terminal()
 }
 
-fn ask(warning: &str, action: &str) -> Result<(), Failure> {
+fn prompt_for_yes(warning: &str, action: &str) -> Result<(), Failure> {
     let mut out = stderr().lock();
     write!(out, "{warning}\nTo {action}, type yes: ")?;
     out.flush()?;

@@ -10,9 +10,9 @@ mod layout;
 mod login;
 
 use crate::failure::Failure;
-use crate::output::{Out, Report, warn};
-use crate::report::{self, Evidence};
-use crate::settings::Settings;
+use crate::output::{CommandReport, Printer, warn};
+use crate::report::{self, EvidenceReport};
+use crate::settings::CliSettings;
 use bytes::Bytes;
 use clap::Args;
 use claviger_client::Client;
@@ -20,8 +20,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use http_body_util::Full;
 use hyper::{Method, Request, Response, StatusCode, header, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use layout::{Query, field, section};
-use login::{Admission, Login};
+use layout::{Query, section, text_input};
+use login::{Login, LoginDecision};
 use maud::{Markup, html};
 use serde_json::json;
 use std::convert::Infallible;
@@ -43,12 +43,12 @@ Examples:
 const CONNECTIONS_MAX: usize = 64;
 /// Longest head of a request, in bytes, and the time that a browser has for it. It includes the cookies of other local programs.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-const HEAD_WITHIN: Duration = Duration::from_secs(10);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const HTML: &str = "text/html; charset=utf-8";
 
 /// Where to listen.
 #[derive(Args)]
-pub struct Options {
+pub struct ConsoleArgs {
     /// The port on 127.0.0.1 [default: a free one].
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     port: u16,
@@ -57,32 +57,34 @@ pub struct Options {
     no_open: bool,
 }
 
-struct Console<'a> {
+struct ConsoleServer<'a> {
     client: Client,
-    settings: &'a Settings,
-    out: &'a Out,
+    settings: &'a CliSettings,
+    out: &'a Printer,
     login: Login,
 }
 
-pub async fn run(ask: &Options, settings: &Settings, out: &Out) -> Result<Report, Failure> {
+pub async fn run(args: &ConsoleArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let client = settings.client()?;
     // Report a wrong address or certificate here, and not in the browser. Sealed nodes answer this call, too.
     client.seal_status().await?;
-    let taken = |why| Failure::new(format!("cannot listen on port {}: {why}", ask.port)).next("choose another --port");
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, ask.port)).await.map_err(taken)?;
-    let console = Console { login: Login::new(listener.local_addr()?), client, settings, out };
+    let bind_error = |error| {
+        Failure::new(format!("cannot listen on port {}: {error}", args.port)).with_next_step("choose another --port")
+    };
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await.map_err(bind_error)?;
+    let console = ConsoleServer { login: Login::new(listener.local_addr()?), client, settings, out };
     let url = console.login.url();
     let text =
         format!("The console of {} runs until you press Ctrl-C. Open it here:\n{url}", console.client.identity());
-    out.show(&Report::new(json!({ "url": url }), text))?;
-    if !ask.no_open && std::io::stdout().is_terminal() {
+    out.print(&CommandReport::new(json!({ "url": url }), text))?;
+    if !args.no_open && std::io::stdout().is_terminal() {
         open_browser(&url);
     }
     let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                connections.extend(accepted.map(|(stream, _)| console.serve(stream)));
+                connections.extend(accepted.map(|(stream, _)| console.serve_connection(stream)));
             }
             Some(()) = connections.next() => {}
         }
@@ -99,87 +101,92 @@ fn open_browser(url: &str) {
     }
 }
 
-impl Console<'_> {
-    async fn serve(&self, stream: TcpStream) {
-        let answer =
-            service_fn(|request: Request<_>| async move { Ok::<_, Infallible>(self.answer(request.map(drop)).await) });
+impl ConsoleServer<'_> {
+    async fn serve_connection(&self, stream: TcpStream) {
+        let answer = service_fn(|request: Request<_>| async move {
+            Ok::<_, Infallible>(self.handle_request(request.map(drop)).await)
+        });
         let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN).max_buf_size(HEAD_BYTES_MAX);
+        http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
         // An error only means that the connection has ended.
         let _ = http.serve_connection(TokioIo::new(stream), answer).await;
     }
 
-    async fn answer(&self, request: Request<()>) -> Response<Full<Bytes>> {
-        let refuse = |status, sentence| respond(status, HTML, layout::refusal(sentence));
+    async fn handle_request(&self, request: Request<()>) -> Response<Full<Bytes>> {
+        let refuse = |status, sentence| build_response(status, HTML, layout::refusal_page(sentence));
         if request.method() != Method::GET {
             let mut response = refuse(StatusCode::METHOD_NOT_ALLOWED, "The console changes nothing.");
             response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET"));
             return response;
         }
-        match self.login.admit(&request) {
-            Admission::Page(name) => self.page(name, &Query::of(request.uri().query())).await,
-            Admission::Begun { cookie, home } => {
+        match self.login.check_request(&request) {
+            LoginDecision::Page(name) => self.render_page(name, &Query::parse(request.uri().query())).await,
+            LoginDecision::LoggedIn { cookie, home } => {
                 let url = self.login.url();
                 let text = format!("A browser has connected. For another one:\n{url}");
-                let _ = self.out.show(&Report::new(json!({ "url": url }), text)); // ignored: this browser is served anyway
-                let mut response = respond(StatusCode::SEE_OTHER, HTML, String::new());
+                let _ = self.out.print(&CommandReport::new(json!({ "url": url }), text)); // ignored: this browser is served anyway
+                let mut response = build_response(StatusCode::SEE_OTHER, HTML, String::new());
                 for (name, value) in [(header::SET_COOKIE, cookie), (header::LOCATION, home)] {
                     response.headers_mut().insert(name, value.parse().expect("plain ASCII"));
                 }
                 response
             }
-            Admission::Refused => refuse(
+            LoginDecision::Refused => refuse(
                 StatusCode::FORBIDDEN,
                 "Open the newest address that “claviger console” has printed in its terminal. Each address works once.",
             ),
         }
     }
 
-    async fn page(&self, name: &str, query: &Query) -> Response<Full<Bytes>> {
+    async fn render_page(&self, name: &str, query: &Query) -> Response<Full<Bytes>> {
         let (client, settings) = (&self.client, self.settings);
         let (title, body) = match name {
-            "" => ("Cluster", cluster::page(client).await),
-            "ceremonies" => ("Ceremonies", ceremonies::page(client).await),
-            "keys" => ("Keys", keys::list(client, settings, query).await),
-            "key" => ("Key", keys::one(client, query).await),
-            "access" => ("Access", access::page(client).await),
-            "audit" => ("Audit log", audit::page(client, settings, query).await),
-            "report" => ("Report", report(client, query).await),
-            "live" => return respond(StatusCode::OK, HTML, cluster::live(client).await.into_string()),
-            "live.js" => return respond(StatusCode::OK, "text/javascript", include_str!("console/live.js").into()),
-            _ => return respond(StatusCode::NOT_FOUND, HTML, layout::refusal("There is no such page.")),
+            "" => ("Cluster", cluster::render_page(client).await),
+            "ceremonies" => ("Ceremonies", ceremonies::render_page(client).await),
+            "keys" => ("Keys", keys::render_list_page(client, settings, query).await),
+            "key" => ("Key", keys::render_key_page(client, query).await),
+            "access" => ("Access", access::render_page(client).await),
+            "audit" => ("Audit log", audit::render_page(client, settings, query).await),
+            "report" => ("Report", report_page(client, query).await),
+            "live" => {
+                return build_response(StatusCode::OK, HTML, cluster::render_live_part(client).await.into_string());
+            }
+            "live.js" => {
+                return build_response(StatusCode::OK, "text/javascript", include_str!("console/live.js").into());
+            }
+            _ => return build_response(StatusCode::NOT_FOUND, HTML, layout::refusal_page("There is no such page.")),
         };
-        respond(StatusCode::OK, HTML, layout::page(name, title, client.identity(), &body))
+        build_response(StatusCode::OK, HTML, layout::render_page(name, title, client.identity(), &body))
     }
 }
 
 /// The report reads all audit records of its period, so it is made only on request.
-async fn report(client: &Client, query: &Query) -> Markup {
+async fn report_page(client: &Client, query: &Query) -> Markup {
     let since = query.get("since");
-    let made = match since {
+    let body = match since {
         None => Ok(
             html! { p { "The report lists evidence for PCI DSS, ISO 27001, SOC 2, HIPAA and GDPR. On a busy cluster a long period takes minutes." } },
         ),
-        Some(since) => Evidence::gather(client, since).await.map(|(evidence, _)| {
-            let command = format!("claviger report --since {} --html report.html", crate::display::quoted(since));
-            html! { p { "To keep it as a file: " (crate::html::command(&command)) } (report::page::body(&evidence)) }
+        Some(since) => EvidenceReport::gather(client, since).await.map(|(evidence, _)| {
+            let command = format!("claviger report --since {} --html report.html", crate::display::shell_quote(since));
+            html! { p { "To keep it as a file: " (crate::html::shell_command(&command)) } (report::page::render_body(&evidence)) }
         }),
     };
     html! {
         form action="report" {
-            (field("since", "Period begins (a date, or how long ago)", since.unwrap_or("90d")))
+            (text_input("since", "Period begins (a date, or how long ago)", since.unwrap_or("90d")))
             button type="submit" { "Make the report" }
         }
-        (section(None, made))
+        (section(None, body))
     }
 }
 
-fn respond(status: StatusCode, kind: &'static str, body: String) -> Response<Full<Bytes>> {
+fn build_response(status: StatusCode, kind: &'static str, body: String) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::from(body));
     *response.status_mut() = status;
     for (name, value) in [
         (header::CONTENT_TYPE, kind),
-        (header::CONTENT_SECURITY_POLICY, layout::POLICY),
+        (header::CONTENT_SECURITY_POLICY, layout::CONTENT_POLICY),
         (header::CACHE_CONTROL, "no-store"),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),

@@ -2,19 +2,19 @@
 //! message, longer ones as a stream (`stream.rs`).
 
 use crate::base64;
-use crate::ciphertext::recognize;
+use crate::ciphertext::check_is_ciphertext;
 use crate::confirm::confirm_at_terminal;
 use crate::failure::Failure;
-use crate::files::{self, Readers};
-use crate::key::{algorithm_of, pair};
-use crate::output::{self, Report};
-use crate::settings::Settings;
+use crate::files::{self, ReadableBy};
+use crate::key::{fetch_algorithm, parse_pair};
+use crate::output::{self, CommandReport};
+use crate::settings::CliSettings;
 use crate::sign::hash_name;
-use crate::stream::{Passage, Source};
-use crate::text;
+use crate::stream::{InputSource, StreamTransfer};
+use crate::text_encoding;
 use clap::Args;
 use claviger_client::{CIPHERTEXT_EXTRA_BYTES, Client, Error, PLAINTEXT_BYTES_MAX, v1};
-use claviger_core::algorithm::{Family, Hash, RsaScheme};
+use claviger_core::algorithm::{Family, HashAlgorithm, RsaScheme};
 use claviger_core::ciphertext::Suite;
 use std::fs::{File, Metadata};
 use std::io::IsTerminal;
@@ -53,9 +53,9 @@ Examples:
 
 /// What to encrypt.
 #[derive(Args)]
-pub struct Encrypt {
+pub struct EncryptArgs {
     #[command(flatten)]
-    job: Job,
+    job: CryptArgs,
     /// Hide the progress bar, which a terminal shows for more than 64 KiB.
     #[arg(long, short)]
     quiet: bool,
@@ -64,12 +64,12 @@ pub struct Encrypt {
 /// What to decrypt.
 #[derive(Args)]
 #[command(disable_version_flag = true)]
-pub struct Decrypt {
+pub struct DecryptArgs {
     /// Only for RSA keys: the version that encrypted [default: the primary one].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
     #[command(flatten)]
-    job: Job,
+    job: CryptArgs,
     /// Hide the progress bar, which a terminal shows for more than 64 KiB.
     #[arg(long, short)]
     quiet: bool,
@@ -77,7 +77,7 @@ pub struct Decrypt {
 
 /// Something from somewhere to somewhere, and the key for it.
 #[derive(Args)]
-pub struct Job {
+pub struct CryptArgs {
     /// The file to read; without one, or with `-`, the standard input.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
@@ -85,7 +85,7 @@ pub struct Job {
     #[arg(long, short, env = "CLAVIGER_KEY", hide_env_values = true, value_name = "KEY")]
     key: Option<String>,
     /// A pair that decryption must repeat; may be given 64 times at most.
-    #[arg(long = "context", short, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long = "context", short, value_name = "NAME=VALUE", value_parser = parse_pair)]
     pub context: Vec<(String, String)>,
     /// The file to write, whole or not at all; without one, or with `-`, the standard output.
     #[arg(long, short, value_name = "FILE")]
@@ -98,42 +98,46 @@ pub struct Job {
     force: bool,
 }
 
-impl Job {
+impl CryptArgs {
     /// Refuses a redirection onto the input file: the shell has emptied it. At a terminal, asks before a file is
     /// replaced, unless it is the input and `in_place` is true.
     pub fn check_output(&self, in_place: bool) -> Result<(), Failure> {
-        let Some(path) = self.target() else { return check_redirection(self.file.as_deref()) };
-        let there = std::fs::metadata(path).ok().filter(Metadata::is_file);
-        if self.force || there.is_none_or(|there| in_place && is_input(self.file.as_deref(), &there)) {
+        let Some(path) = self.output_path() else { return check_stdout_is_not_input(self.file.as_deref()) };
+        let existing = std::fs::metadata(path).ok().filter(Metadata::is_file);
+        if self.force || existing.is_none_or(|existing| in_place && is_input_file(self.file.as_deref(), &existing)) {
             return Ok(());
         }
         confirm_at_terminal(&format!("{} exists already.", path.display()), "replace it")
     }
 
     /// The output file; None for standard output.
-    pub fn target(&self) -> Option<&Path> {
+    pub fn output_path(&self) -> Option<&Path> {
         self.out.as_deref().filter(|path| *path != Path::new("-"))
     }
 
     /// The key's full name.
-    pub fn key(&self, settings: &Settings) -> Result<String, Failure> {
+    pub fn key_name(&self, settings: &CliSettings) -> Result<String, Failure> {
         settings.key_or_default(self.key.as_deref())
     }
 
     /// Opens the ciphertext, and reads its beginning, or all of it if it is one message.
-    pub async fn ciphertext(&self, client: &Client, key: &str) -> Result<(Source, Zeroizing<Vec<u8>>), Failure> {
-        let source = Source::open(self.file.as_deref())?;
-        let mut source = if self.base64 { source.decoded() } else { source };
-        let head = source.head(CIPHERTEXT_BYTES_MAX + 1).await?;
-        let Err(unknown) = recognize(&source.name, &head) else { return Ok((source, head)) };
+    pub async fn open_ciphertext(
+        &self,
+        client: &Client,
+        key: &str,
+    ) -> Result<(InputSource, Zeroizing<Vec<u8>>), Failure> {
+        let source = InputSource::open(self.file.as_deref())?;
+        let mut source = if self.base64 { source.decode_base64() } else { source };
+        let head = source.read_head(CIPHERTEXT_BYTES_MAX + 1).await?;
+        let Err(unknown) = check_is_ciphertext(&source.name, &head) else { return Ok((source, head)) };
         // A ciphertext of RSA has no header, and is as long as the modulus.
-        let decoded = text::recognize(&head).and_then(|text| text::from_base64(&text));
+        let decoded = text_encoding::to_text_if_ascii(&head).and_then(|text| text_encoding::from_base64(&text));
         let length = decoded.as_ref().map_or(head.len(), |decoded| decoded.len());
         let rsa = if [256, 384, 512].contains(&length) { oaep_parameters(client, key).await } else { None };
         let Some((bits, _)) = rsa else { return Err(unknown) };
         let failure = |what: &str| Failure::new(format!("{}: {what}", source.name));
         if decoded.is_some() {
-            return Err(failure("is an RSA ciphertext as Base64 text").next("add --base64"));
+            return Err(failure("is an RSA ciphertext as Base64 text").with_next_step("add --base64"));
         }
         if length != bits / 8 {
             return Err(failure(&format!("has {length} bytes, but a ciphertext of this RSA key has {}", bits / 8)));
@@ -142,108 +146,111 @@ impl Job {
     }
 
     /// Refuses to write a ciphertext to a terminal.
-    pub fn refuse_terminal(&self) -> Result<(), Failure> {
-        if self.target().is_some() || !std::io::stdout().is_terminal() {
+    pub fn refuse_terminal_output(&self) -> Result<(), Failure> {
+        if self.output_path().is_some() || !std::io::stdout().is_terminal() {
             return Ok(());
         }
-        Err(Failure::new("a ciphertext is not written to a terminal").next("give -o FILE, or redirect the output"))
+        Err(Failure::new("a ciphertext is not written to a terminal")
+            .with_next_step("give -o FILE, or redirect the output"))
     }
 
-    pub fn output_ciphertext(&self, bytes: &[u8]) -> Result<Report, Failure> {
+    pub fn write_ciphertext(&self, bytes: &[u8]) -> Result<CommandReport, Failure> {
         match self.base64 {
-            true => self.output(&base64::encode(bytes), Readers::Anyone),
-            false => self.output(bytes, Readers::Anyone),
+            true => self.write_output(&base64::encode(bytes), ReadableBy::Anyone),
+            false => self.write_output(bytes, ReadableBy::Anyone),
         }
     }
 
     /// Writes the whole output, or fails.
-    fn output(&self, bytes: &[u8], readers: Readers) -> Result<Report, Failure> {
-        match self.target() {
-            Some(path) => files::replace(path, bytes, readers)?,
-            None => output::whole(bytes)?,
+    fn write_output(&self, bytes: &[u8], readers: ReadableBy) -> Result<CommandReport, Failure> {
+        match self.output_path() {
+            Some(path) => files::write_atomically(path, bytes, readers)?,
+            None => output::write_stdout_strict(bytes)?,
         }
-        Ok(Report::silent())
+        Ok(CommandReport::silent())
     }
 }
 
 /// The length of the modulus in bits, and the hash. None unless the key decrypts with RSA.
-async fn oaep_parameters(client: &Client, key: &str) -> Option<(usize, Hash)> {
-    match algorithm_of(client, key).await.ok()?.family() {
+async fn oaep_parameters(client: &Client, key: &str) -> Option<(usize, HashAlgorithm)> {
+    match fetch_algorithm(client, key).await.ok()?.family() {
         Family::Rsa(RsaScheme::Oaep, bits, hash) => Some((bits, hash)),
         _ => None,
     }
 }
 
 /// The node must not say which of these causes applies: that would give callers a decryption oracle.
-fn undecryptable_with_rsa(version: Option<u32>, hash: Hash) -> Failure {
+fn rsa_decryption_error(version: Option<u32>, hash: HashAlgorithm) -> Failure {
     let (version, hash) = (version.map_or("the primary version".into(), |n| format!("version {n}")), hash_name(hash));
-    Failure::new(format!("refused: the ciphertext cannot be decrypted with {version} of this RSA key")).next(format!(
+    Failure::new(format!("refused: the ciphertext cannot be decrypted with {version} of this RSA key")).with_next_step(format!(
         "name the version that it was encrypted for: --version N. The sender must use OAEP with {hash}, also for MGF1, and no \
          label; many tools take SHA-1. OpenSSL: -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:{hash}"
     ))
 }
 
 /// The shell empties the file after `>` before it starts a program.
-pub fn check_redirection(file: Option<&Path>) -> Result<(), Failure> {
-    let Some(output) = standard(std::io::stdout()).filter(|output| is_input(file, output)) else { return Ok(()) };
+pub fn check_stdout_is_not_input(file: Option<&Path>) -> Result<(), Failure> {
+    let Some(output) = stream_metadata(std::io::stdout()).filter(|output| is_input_file(file, output)) else {
+        return Ok(());
+    };
     let name = file.map_or("the input".into(), |file| file.display().to_string());
     Err(match output.len() {
         0 => Failure::new(format!("{name} is also the output, and the shell has emptied it"))
-            .next("restore its content from a copy, and write to another file: -o FILE"),
-        _ => Failure::new(format!("{name} is also the output")).next("write to another file: -o FILE"),
+            .with_next_step("restore its content from a copy, and write to another file: -o FILE"),
+        _ => Failure::new(format!("{name} is also the output")).with_next_step("write to another file: -o FILE"),
     })
 }
 
 /// True if the input is this file.
-pub fn is_input(file: Option<&Path>, output: &Metadata) -> bool {
+pub fn is_input_file(file: Option<&Path>, output: &Metadata) -> bool {
     let input = match file.filter(|path| *path != Path::new("-")) {
         Some(path) => std::fs::metadata(path).ok(),
-        None => standard(std::io::stdin()),
+        None => stream_metadata(std::io::stdin()),
     };
     input.is_some_and(|input| input.is_file() && (input.dev(), input.ino()) == (output.dev(), output.ino()))
 }
 
-fn standard(stream: impl AsFd) -> Option<Metadata> {
+fn stream_metadata(stream: impl AsFd) -> Option<Metadata> {
     File::from(stream.as_fd().try_clone_to_owned().ok()?).metadata().ok()
 }
 
 /// Encrypts as one message if the input is short enough, else as a stream.
-pub async fn encrypt(verb: Encrypt, settings: &Settings) -> Result<Report, Failure> {
-    let job = verb.job;
-    job.refuse_terminal()?;
+pub async fn encrypt(args: EncryptArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let job = args.job;
+    job.refuse_terminal_output()?;
     job.check_output(false)?;
-    let (key, client) = (job.key(settings)?, settings.client()?);
-    let mut source = Source::open(job.file.as_deref())?;
-    let mut head = source.head(PLAINTEXT_BYTES_MAX + 1).await?;
+    let (key, client) = (job.key_name(settings)?, settings.client()?);
+    let mut source = InputSource::open(job.file.as_deref())?;
+    let mut head = source.read_head(PLAINTEXT_BYTES_MAX + 1).await?;
     if head.len() > PLAINTEXT_BYTES_MAX {
-        let passage = Passage { key: &key, job: &job, quiet: verb.quiet, readers: Readers::Anyone };
-        return passage.encrypt(&client, source.with(&head)).await;
+        let transfer = StreamTransfer { key: &key, job: &job, quiet: args.quiet, readers: ReadableBy::Anyone };
+        return transfer.encrypt(&client, source.prepend_head(&head)).await;
     }
     let answer = client.encrypt(&key, std::mem::take(&mut *head), &job.context).await?;
-    job.output_ciphertext(&answer.ciphertext)
+    job.write_ciphertext(&answer.ciphertext)
 }
 
 /// Decrypts messages and streams.
-pub async fn decrypt(verb: Decrypt, settings: &Settings) -> Result<Report, Failure> {
-    let job = verb.job;
+pub async fn decrypt(args: DecryptArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let job = args.job;
     job.check_output(false)?;
-    let (key, client) = (job.key(settings)?, settings.client()?);
-    let (source, mut head) = job.ciphertext(&client, &key).await?;
-    if Suite::of(&head) == Some(Suite::Stream) {
-        let passage = Passage { key: &key, job: &job, quiet: verb.quiet, readers: Readers::Owner };
-        return passage.decrypt(&client, source.with(&head)).await;
+    let (key, client) = (job.key_name(settings)?, settings.client()?);
+    let (source, mut head) = job.open_ciphertext(&client, &key).await?;
+    if Suite::detect(&head) == Some(Suite::Stream) {
+        let transfer = StreamTransfer { key: &key, job: &job, quiet: args.quiet, readers: ReadableBy::Owner };
+        return transfer.decrypt(&client, source.prepend_head(&head)).await;
     }
     if head.len() > CIPHERTEXT_BYTES_MAX {
         return Err(Failure::new(format!("{}: is not what claviger encrypt made", source.name)));
     }
-    let has_header = recognize(&source.name, &head).is_ok();
-    let (ciphertext, context) = (std::mem::take(&mut *head).into(), crate::reencrypt::pairs(&job.context));
+    let has_header = check_is_ciphertext(&source.name, &head).is_ok();
+    let (ciphertext, context) = (std::mem::take(&mut *head).into(), crate::reencrypt::to_context_pairs(&job.context));
     let answer = client
         .decrypt_with(v1::DecryptRequest {
             name: key.clone(),
             ciphertext,
             context,
-            version: verb.version.unwrap_or(0),
+            version: args.version.unwrap_or(0),
             read: None,
         })
         .await;
@@ -251,7 +258,7 @@ pub async fn decrypt(verb: Decrypt, settings: &Settings) -> Result<Report, Failu
         && matches!(&answer, Err(Error::Refused { reason, .. }) if reason == "undecryptable")
         && let Some((_, hash)) = oaep_parameters(&client, &key).await
     {
-        return Err(undecryptable_with_rsa(verb.version, hash));
+        return Err(rsa_decryption_error(args.version, hash));
     }
-    job.output(&answer?.plaintext, Readers::Owner)
+    job.write_output(&answer?.plaintext, ReadableBy::Owner)
 }

@@ -1,25 +1,25 @@
 //! `claviger custodian`: commands for the holder of a share.
 
-use crate::custody::{self, Opened};
-use crate::display::heard;
+use crate::custodian_files::{self, DecryptedShare};
+use crate::display::parse_spoken_id;
 use crate::failure::Failure;
-use crate::files::{self, at};
-use crate::known_clusters::Trust;
-use crate::offer;
+use crate::files::{self, file_error};
+use crate::offer_share;
 use crate::openpgp;
-use crate::output::{Out, Report};
-use crate::recover;
-use crate::rehearse;
+use crate::output::{CommandReport, Printer};
+use crate::paper_backup;
+use crate::prove_share;
+use crate::recovery;
 use crate::reshare;
-use crate::settings::Settings;
-use crate::sheet;
-use crate::status::{self, Held};
+use crate::rollback_check::RollbackArgs;
+use crate::settings::CliSettings;
+use crate::status::{self, CallerShareStatus};
 use crate::transcripts;
 use clap::{Args, Subcommand};
-use claviger_core::config_chain::read_aloud;
+use claviger_core::config_chain::spoken_fingerprint;
 use claviger_core::custody::duties::DUTIES;
 use claviger_core::custody::share::{SHARE_FILE_BYTES_MAX, ShareFile};
-use claviger_core::custody::transcript::Transcripts;
+use claviger_core::custody::transcript::TranscriptFile;
 use claviger_core::member_list::CustodianKeys;
 use claviger_core::name::CeremonyId;
 use serde_json::{Value, json};
@@ -78,41 +78,41 @@ Examples:
 
 /// What a custodian does.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum CustodianVerb {
     /// Make a custodian's keys.
     #[command(after_help = KEYGEN_EXAMPLES)]
-    Keygen(Keygen),
+    Keygen(KeygenArgs),
     /// Show the public part of a file.
     #[command(after_help = SHOW_EXAMPLES)]
-    Show(Show),
+    Show(CustodianShowArgs),
     /// Check a share.
     #[command(after_help = VERIFY_EXAMPLES)]
-    Verify(Verify),
+    Verify(ShareVerifyArgs),
     /// Write a page to print, which holds a share file or a private file.
-    #[command(after_help = sheet::SHEET_EXAMPLES)]
-    Sheet(sheet::Sheet),
+    #[command(after_help = paper_backup::SHEET_EXAMPLES)]
+    Sheet(paper_backup::SheetArgs),
     /// Restore a file from the lines of a printed page.
-    #[command(after_help = sheet::RETYPE_EXAMPLES)]
-    Retype(sheet::Retype),
+    #[command(after_help = paper_backup::RETYPE_EXAMPLES)]
+    Retype(paper_backup::RetypeArgs),
     /// Offer a share to open the cluster.
     #[command(after_help = OFFER_EXAMPLES)]
-    Offer(Offer),
+    Offer(OfferArgs),
     /// Prove to the cluster that you have your share.
-    #[command(after_help = rehearse::REHEARSE_EXAMPLES)]
-    Rehearse(rehearse::Rehearse),
+    #[command(after_help = prove_share::REHEARSE_EXAMPLES)]
+    Rehearse(prove_share::RehearseArgs),
     /// Agree that one node continues the cluster when most nodes are lost.
-    #[command(after_help = recover::CONSENT_EXAMPLES)]
-    Consent(Consent),
+    #[command(after_help = recovery::CONSENT_EXAMPLES)]
+    Consent(ConsentArgs),
     /// Prove your new share, and agree that the new shares replace the old ones.
     #[command(after_help = reshare::ACCEPT_EXAMPLES)]
-    Accept(reshare::Accept),
+    Accept(reshare::AcceptArgs),
 }
 
 /// A share that is looked at.
 #[derive(Args)]
-pub struct Verify {
+pub struct ShareVerifyArgs {
     #[command(flatten)]
-    bring: Bring,
+    bring: ShareFileArgs,
     /// Also ask the cluster whether this share opens it now. Your certificate must be the custodian's own.
     #[arg(long)]
     online: bool,
@@ -123,24 +123,24 @@ pub struct Verify {
 
 /// A share that opens.
 #[derive(Args)]
-pub struct Offer {
+pub struct OfferArgs {
     #[command(flatten)]
-    bring: Bring,
+    bring: ShareFileArgs,
     /// Send the share only to the ceremony with this number, which the operator reads out.
-    #[arg(long, value_name = "REQUEST", value_parser = heard::<CeremonyId>)]
+    #[arg(long, value_name = "REQUEST", value_parser = parse_spoken_id::<CeremonyId>)]
     ceremony: Option<CeremonyId>,
     /// Wait until the nodes are open, and send the share again if the node that has it stops.
     #[arg(long, conflicts_with = "ceremony")]
     stay: bool,
     #[command(flatten)]
-    trust: Trust,
+    trust: RollbackArgs,
 }
 
 /// A share that signs.
 #[derive(Args)]
-pub struct Consent {
+pub struct ConsentArgs {
     #[command(flatten)]
-    bring: Bring,
+    bring: ShareFileArgs,
     /// Sign the mandate with this digest, which the operator reads out. Without this option the mandate is only shown.
     #[arg(long, value_name = "DIGEST")]
     mandate: Option<String>,
@@ -148,7 +148,7 @@ pub struct Consent {
 
 /// New keys.
 #[derive(Args)]
-pub struct Keygen {
+pub struct KeygenArgs {
     /// Who the custodian is, as in their certificate.
     #[arg(long = "name", value_name = "URI")]
     identity: String,
@@ -166,7 +166,7 @@ pub struct Keygen {
 
 /// Which file.
 #[derive(Args)]
-pub struct Show {
+pub struct CustodianShowArgs {
     /// A custodian's public or private file, or a share file.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -174,7 +174,7 @@ pub struct Show {
 
 /// A share with what opens it.
 #[derive(Args)]
-pub struct Bring {
+pub struct ShareFileArgs {
     /// The custodian's share file, NAME.share.
     #[arg(value_name = "SHARE_FILE")]
     pub share: PathBuf,
@@ -183,28 +183,28 @@ pub struct Bring {
     pub identity: PathBuf,
 }
 
-pub async fn run(verb: Verb, settings: &Settings, out: &Out) -> Result<Report, Failure> {
+pub async fn run(verb: CustodianVerb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     match verb {
-        Verb::Keygen(ask) => keygen(&ask),
-        Verb::Show(ask) => show(&ask.file),
-        Verb::Sheet(ask) => sheet::print(&ask),
-        Verb::Retype(ask) => sheet::retype(&ask),
-        Verb::Verify(ask) => verify(&ask, settings).await,
-        Verb::Offer(Offer { bring, ceremony, stay, trust }) => {
-            offer::offer((&bring.share, &bring.identity), (ceremony, stay), trust, settings, out).await
+        CustodianVerb::Keygen(args) => keygen(&args),
+        CustodianVerb::Show(args) => show(&args.file),
+        CustodianVerb::Sheet(args) => paper_backup::write_sheet(&args),
+        CustodianVerb::Retype(args) => paper_backup::restore_from_typed_lines(&args),
+        CustodianVerb::Verify(args) => verify(&args, settings).await,
+        CustodianVerb::Offer(OfferArgs { bring, ceremony, stay, trust }) => {
+            offer_share::offer_share((&bring.share, &bring.identity), (ceremony, stay), trust, settings, out).await
         }
-        Verb::Rehearse(ask) => rehearse::rehearse(&ask, settings).await,
-        Verb::Consent(Consent { bring, mandate }) => {
-            recover::consent(&bring.share, &bring.identity, mandate.as_deref(), settings, out).await
+        CustodianVerb::Rehearse(args) => prove_share::prove_share(&args, settings).await,
+        CustodianVerb::Consent(ConsentArgs { bring, mandate }) => {
+            recovery::consent_to_recovery(&bring.share, &bring.identity, mandate.as_deref(), settings, out).await
         }
-        Verb::Accept(ask) => reshare::accept(&ask, settings, out).await,
+        CustodianVerb::Accept(args) => reshare::accept_new_shares(&args, settings, out).await,
     }
 }
 
-fn keygen(ask: &Keygen) -> Result<Report, Failure> {
-    let identity = ask.identity.parse().map_err(|bad| Failure::new(format!("--name: {bad}")))?;
-    let openpgp = ask.openpgp.as_deref().map(openpgp::own_key).transpose()?;
-    let (private, public, keys) = custody::keygen(identity, &ask.out, ask.force, openpgp.as_deref())?;
+fn keygen(args: &KeygenArgs) -> Result<CommandReport, Failure> {
+    let identity = args.identity.parse().map_err(|bad| Failure::new(format!("--name: {bad}")))?;
+    let openpgp = args.openpgp.as_deref().map(openpgp::find_own_key_fingerprint).transpose()?;
+    let (private, public, keys) = custodian_files::keygen(identity, &args.out, args.force, openpgp.as_deref())?;
     let mut json = keys_json(&keys);
     (json["private_file"], json["public_file"]) = (json!(private), json!(public));
     json["duties"] = json!(DUTIES);
@@ -212,7 +212,7 @@ fn keygen(ask: &Keygen) -> Result<Report, Failure> {
     let how = openpgp.map_or("mode 0600".to_owned(), |key| format!("encrypted to {key}"));
     let files = format!("private file  {} ({how})\npublic file   {}\n", private.display(), public.display());
     let duties = format!("\nThe public file says, signed by you:\n  \"{DUTIES}\"\nGive it away only if you agree.\n");
-    Ok(Report::new(json, files + &keys_text(&keys) + &duties))
+    Ok(CommandReport::new(json, files + &keys_text(&keys) + &duties))
 }
 
 fn keys_json(keys: &CustodianKeys) -> Value {
@@ -223,43 +223,49 @@ fn keys_text(keys: &CustodianKeys) -> String {
     format!("custodian     {}\nrecipient     {}\nsigning key   {}\n", keys.identity, keys.recipient, keys.signing)
 }
 
-fn show(path: &Path) -> Result<Report, Failure> {
-    let private = || custody::read_private(path).map(|private| private.keys);
-    match custody::read_public(path).or_else(|_| private()) {
+fn show(path: &Path) -> Result<CommandReport, Failure> {
+    let private = || custodian_files::read_private(path).map(|private| private.keys);
+    match custodian_files::read_public(path).or_else(|_| private()) {
         Ok(keys) => {
-            let kind = kind(path)?;
+            let kind = describe_file_kind(path)?;
             let duties = format!("duties        signed: \"{DUTIES}\"\n");
             let mut json = keys_json(&keys);
             (json["file"], json["duties"]) = (json!(kind), json!(DUTIES));
-            return Ok(Report::new(json, format!("file          {kind}\n{}{duties}", keys_text(&keys))));
+            return Ok(CommandReport::new(json, format!("file          {kind}\n{}{duties}", keys_text(&keys))));
         }
         // Show the error of gpg: it says more than the one below.
-        Err(why) if openpgp::is_message(&files::tidied(&files::text(path, SHARE_FILE_BYTES_MAX)?)) => return Err(why),
+        Err(error) if openpgp::is_message(&files::normalize_text(&files::read_text(path, SHARE_FILE_BYTES_MAX)?)) => {
+            return Err(error);
+        }
         Err(_) => {}
     }
-    let unknown = |_| crate::files::at(path, "is neither a custodian's file (mode 0600 if private) nor a share file");
-    let file = custody::read_share(path).map_err(unknown)?;
-    Ok(Report::new(share_json(&file), share_text(&file)))
+    let unknown =
+        |_| crate::files::file_error(path, "is neither a custodian's file (mode 0600 if private) nor a share file");
+    let file = custodian_files::read_share(path).map_err(unknown)?;
+    Ok(CommandReport::new(share_json(&file), share_text(&file)))
 }
 
 /// Says whether a custodian's file is private, for people who are about to give it away.
-pub fn kind(path: &Path) -> Result<&'static str, Failure> {
-    let text = files::tidied(&files::text(path, SHARE_FILE_BYTES_MAX)?);
-    Ok(match (custody::private_keys(&text).is_some(), openpgp::is_message(&text)) {
+pub fn describe_file_kind(path: &Path) -> Result<&'static str, Failure> {
+    let text = files::normalize_text(&files::read_text(path, SHARE_FILE_BYTES_MAX)?);
+    Ok(match (custodian_files::public_keys_in_private_file(&text).is_some(), openpgp::is_message(&text)) {
         (true, _) => "private: keep it to yourself",
         (false, true) => "private, encrypted to an OpenPGP key",
         (false, false) => "public",
     })
 }
 
-async fn verify(Verify { bring, online, transcripts }: &Verify, settings: &Settings) -> Result<Report, Failure> {
-    let opened = custody::open_share(&bring.share, &custody::read_private(&bring.identity)?)?;
+async fn verify(
+    ShareVerifyArgs { bring, online, transcripts }: &ShareVerifyArgs,
+    settings: &CliSettings,
+) -> Result<CommandReport, Failure> {
+    let opened = custodian_files::open_share(&bring.share, &custodian_files::read_private(&bring.identity)?)?;
     let mut json = share_json(&opened.file);
     json["verified"] = json!(true);
     let mut text = share_text(&opened.file) + "good: the share file is whole, and this private file opens it\n";
     if let Some(file) = transcripts {
-        let (transcripts, epoch) = (transcripts::read(file)?, opened.file.context.epoch());
-        was_dealt(&bring.share, &opened, &transcripts)?;
+        let (transcripts, epoch) = (transcripts::read_file(file)?, opened.file.context.epoch());
+        check_share_was_dealt(&bring.share, &opened, &transcripts)?;
         let newest = transcripts.share_epoch();
         (json["dealt"], json["replaced"]) = (json!(true), json!(newest > epoch));
         text += &match newest > epoch {
@@ -274,82 +280,96 @@ async fn verify(Verify { bring, online, transcripts }: &Verify, settings: &Setti
     }
     if *online {
         let client = settings.client()?;
-        offer::bearer(&client, &opened)?;
-        is_held(&bring.share, &opened, status::held(&client).await?)?;
+        offer_share::check_caller_is_holder(&client, &opened)?;
+        check_share_is_current(&bring.share, &opened, status::fetch_caller_share(&client).await?)?;
         json["counts"] = json!(true);
         text += "it is the one that opens the cluster now\n";
     } else {
         text += "This does not say whether it opens the cluster now. Ask the cluster, with --online, before you destroy any other share file.\n";
     }
-    Ok(Report::new(json, text))
+    Ok(CommandReport::new(json, text))
 }
 
 /// Refuses a share that the cluster did not deal, according to the transcripts. The checksum in a share file is no
 /// proof: a forger can compute it.
-fn was_dealt(path: &Path, Opened { file, share }: &Opened, transcripts: &Transcripts) -> Result<(), Failure> {
+fn check_share_was_dealt(
+    path: &Path,
+    DecryptedShare { file, share }: &DecryptedShare,
+    transcripts: &TranscriptFile,
+) -> Result<(), Failure> {
     let (lineage, epoch) = (file.context.lineage(), file.context.epoch());
     if epoch > transcripts.share_epoch() {
-        return Err(at(path, format!("is of epoch {epoch}, which the transcripts do not contain yet")).next(
+        return Err(file_error(path, format!("is of epoch {epoch}, which the transcripts do not contain yet")).with_next_step(
             "transcripts contain new shares only after every holder has proven theirs (`claviger custodian accept`): \
              save them again then",
         ));
     }
     if transcripts.verify(lineage).is_err() {
-        return Err(at(
+        return Err(file_error(
             path,
             format!("is a share of cluster {lineage}, but the transcripts are of another cluster, or damaged"),
         )
-        .next("keep it, and compare it with the transcripts of its own cluster"));
+        .with_next_step("keep it, and compare it with the transcripts of its own cluster"));
     }
-    let told = || {
-        at(path, format!("is of cluster {lineage}, epoch {epoch}, which the transcripts do not contain"))
-            .next("transcripts contain the first shares only after these have opened the cluster: save them again")
+    let unknown_epoch = || {
+        file_error(path, format!("is of cluster {lineage}, epoch {epoch}, which the transcripts do not contain"))
+            .with_next_step(
+                "transcripts contain the first shares only after these have opened the cluster: save them again",
+            )
     };
-    let custodians = transcripts.custodians(lineage, epoch).ok_or_else(told)?;
-    let good = share.check(&file.context, &custodians.holders).is_ok();
-    let other = || {
-        at(path, "is not a share that the cluster dealt")
-            .next("keep it, and tell the other custodians: it is a forgery")
+    let custodians = transcripts.find_custodians(lineage, epoch).ok_or_else(unknown_epoch)?;
+    let good = share.verify_digest(&file.context, &custodians.holders).is_ok();
+    let forged = || {
+        file_error(path, "is not a share that the cluster dealt")
+            .with_next_step("keep it, and tell the other custodians: it is a forgery")
     };
-    if good { Ok(()) } else { Err(other()) }
+    if good { Ok(()) } else { Err(forged()) }
 }
 
 /// Refuses a share that does not open the cluster now.
-pub fn is_held(path: &Path, opened: &Opened, Held { lineage, epoch, share: held }: Held) -> Result<(), Failure> {
+pub fn check_share_is_current(
+    path: &Path,
+    opened: &DecryptedShare,
+    CallerShareStatus { lineage, epoch, share: held }: CallerShareStatus,
+) -> Result<(), Failure> {
     let file = &opened.file;
-    if lineage.is_some_and(|asked| asked != *file.context.lineage()) {
-        let theirs = read_aloud(file.context.lineage());
-        return Err(at(
+    if lineage.is_some_and(|cluster_lineage| cluster_lineage != *file.context.lineage()) {
+        let theirs = spoken_fingerprint(file.context.lineage());
+        return Err(file_error(
             path,
             format!(
                 "is a share of cluster {} ({theirs}), but the nodes that were asked belong to another cluster",
                 file.cluster
             ),
         )
-        .next("keep it, and name the nodes of its own cluster: --addr"));
+        .with_next_step("keep it, and name the nodes of its own cluster: --addr"));
     }
     if file.context.epoch() > epoch {
-        return Err(at(
+        return Err(file_error(
             path,
             format!(
                 "does not open the cluster now: it is a new share, of epoch {}, and only shares of epoch {epoch} do",
                 file.context.epoch()
             ),
         )
-        .next(
+        .with_next_step(
             "offer your old share, and keep both. `claviger custodian accept` proves the new one, and says if it was discarded; \
              it opens the cluster once every holder has proven theirs",
         ));
     }
     let held = held.ok_or_else(|| {
-        at(path, format!("opens nothing: {} holds no share of the cluster, or none yet", file.holder))
-            .next("ask the administrators; keep the file until they have answered")
+        file_error(path, format!("opens nothing: {} holds no share of the cluster, or none yet", file.holder))
+            .with_next_step("ask the administrators; keep the file until they have answered")
     })?;
     if held.checksum[..] == file.checksum.0 {
         return Ok(());
     }
     let theirs = hex::encode(&held.checksum);
-    Err(at(path, format!("opens nothing now: your share of the cluster is of epoch {epoch}, checksum {theirs}")).next(
+    Err(file_error(
+        path,
+        format!("opens nothing now: your share of the cluster is of epoch {epoch}, checksum {theirs}"),
+    )
+    .with_next_step(
         "find the file with that checksum (`claviger custodian show FILE`), and do not destroy any other before you \
          have it",
     ))
@@ -373,7 +393,7 @@ fn share_text(file: &ShareFile) -> String {
         "{share}\nholder        {}\n{place}\nlineage       {}\n  read aloud  {}\nchecksum      {}\n",
         file.holder,
         c.lineage(),
-        read_aloud(c.lineage()),
+        spoken_fingerprint(c.lineage()),
         file.checksum
     )
 }

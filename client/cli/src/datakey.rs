@@ -1,9 +1,9 @@
 //! `claviger datakey` and `claviger random`: bytes for encryption outside of the cluster.
 
 use crate::failure::Failure;
-use crate::key::pair;
-use crate::output::{Report, table};
-use crate::settings::Settings;
+use crate::key::parse_pair;
+use crate::output::{CommandReport, format_table};
+use crate::settings::CliSettings;
 use clap::Args;
 use claviger_client::v1;
 use data_encoding::BASE64;
@@ -27,12 +27,12 @@ Examples:
 
 /// Which data key.
 #[derive(Args)]
-pub struct DataKey {
+pub struct DataKeyArgs {
     /// The key that encrypts it: `invoices`, or tenants/acme/keys/invoices.
     #[arg(long, short, env = "CLAVIGER_KEY", hide_env_values = true, value_name = "KEY")]
     key: Option<String>,
     /// A pair that decryption must repeat; may be given 64 times at most.
-    #[arg(long = "context", short, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long = "context", short, value_name = "NAME=VALUE", value_parser = parse_pair)]
     context: Vec<(String, String)>,
     /// Its length.
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(16..=1_024))]
@@ -44,36 +44,36 @@ pub struct DataKey {
 
 /// How many bytes.
 #[derive(Args)]
-pub struct Random {
+pub struct RandomArgs {
     /// How many.
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     bytes: u32,
 }
 
-pub async fn data_key(ask: DataKey, settings: &Settings) -> Result<Report, Failure> {
-    let context = ask.context.into_iter().map(|(name, value)| v1::ContextPair { name, value }).collect();
+pub async fn generate_data_key(args: DataKeyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let context = args.context.into_iter().map(|(name, value)| v1::ContextPair { name, value }).collect();
     let request = v1::GenerateDataKeyRequest {
-        name: settings.key_or_default(ask.key.as_deref())?,
+        name: settings.key_or_default(args.key.as_deref())?,
         context,
-        length_bytes: ask.bytes,
-        without_plaintext: ask.without_plaintext,
+        length_bytes: args.bytes,
+        without_plaintext: args.without_plaintext,
         read: None,
     };
-    let made = settings.client()?.generate_data_key_with(request).await?;
-    let (plaintext, ciphertext) = (BASE64.encode(&made.plaintext), BASE64.encode(&made.ciphertext));
+    let response = settings.client()?.generate_data_key_with(request).await?;
+    let (plaintext, ciphertext) = (BASE64.encode(&response.plaintext), BASE64.encode(&response.ciphertext));
     let json = json!({
-        "plaintext": (!ask.without_plaintext).then_some(&plaintext), "ciphertext": ciphertext, "version": made.version,
-        "revision": made.revision,
+        "plaintext": (!args.without_plaintext).then_some(&plaintext), "ciphertext": ciphertext, "version": response.version,
+        "revision": response.revision,
     });
     let mut rows = vec![vec!["ciphertext".to_owned(), ciphertext]];
-    if !ask.without_plaintext {
+    if !args.without_plaintext {
         rows.insert(0, vec!["plaintext".to_owned(), plaintext]);
     }
-    Ok(Report::new(json, table(&["data key", "base64"], &rows)))
+    Ok(CommandReport::new(json, format_table(&["data key", "base64"], &rows)))
 }
 
-pub async fn random(ask: Random, settings: &Settings) -> Result<Report, Failure> {
-    let made = settings.client()?.generate_random_bytes(ask.bytes).await?;
-    let text = BASE64.encode(&made.data);
-    Ok(Report::new(json!({ "data": text }), text))
+pub async fn generate_random(args: RandomArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let response = settings.client()?.generate_random_bytes(args.bytes).await?;
+    let text = BASE64.encode(&response.data);
+    Ok(CommandReport::new(json!({ "data": text }), text))
 }

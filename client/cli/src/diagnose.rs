@@ -1,7 +1,7 @@
 //! `claviger operator diagnose`: how well the system protects the keys in a node's memory from other programs on its host.
 
 use crate::failure::{EXIT_FAILED, Failure};
-use crate::output::{Report, table};
+use crate::output::{CommandReport, format_table};
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -15,7 +15,7 @@ Examples:
   claviger operator diagnose --output json";
 
 /// What the system says about a process and its host.
-struct Seen {
+struct ProcessInfo {
     pid: u32,
     /// /proc/PID/status.
     status: String,
@@ -29,43 +29,44 @@ struct Seen {
 
 /// One protective measure, and its state.
 #[derive(Debug, PartialEq, Eq)]
-struct Measure {
-    what: &'static str,
-    is: String,
+struct HardeningMeasure {
+    name: &'static str,
+    state: String,
     /// None if this user cannot find out.
     good: Option<bool>,
 }
 
-pub fn run() -> Result<Report, Failure> {
-    let nodes: Vec<Seen> = pids()?.into_iter().filter_map(Seen::look).collect();
+pub fn run() -> Result<CommandReport, Failure> {
+    let nodes: Vec<ProcessInfo> = clavigerd_pids()?.into_iter().filter_map(ProcessInfo::from_proc).collect();
     if nodes.is_empty() {
         return Err(Failure::new("no clavigerd runs on this host, or this user may not see it")
-            .next("run this command on the node's host, as root"));
+            .with_next_step("run this command on the node's host, as root"));
     }
-    let measured: Vec<(u32, Vec<Measure>)> = nodes.iter().map(|seen| (seen.pid, seen.measures())).collect();
+    let measured: Vec<(u32, Vec<HardeningMeasure>)> =
+        nodes.iter().map(|process| (process.pid, process.check_measures())).collect();
     let missing = measured.iter().flat_map(|(_, measures)| measures).any(|measure| measure.good == Some(false));
     let json = measured.iter().map(|(pid, measures)| {
-        let one = |m: &Measure| json!({ "measure": m.what, "is": m.is, "good": m.good });
+        let one = |m: &HardeningMeasure| json!({ "measure": m.name, "is": m.state, "good": m.good });
         json!({ "pid": pid, "measures": measures.iter().map(one).collect::<Vec<_>>() })
     });
-    let rows = measured.iter().flat_map(|(pid, measures)| measures.iter().map(move |m| row(*pid, m)));
-    let text = table(&["process", "measure", "as it is", ""], &rows.collect::<Vec<_>>());
+    let rows = measured.iter().flat_map(|(pid, measures)| measures.iter().map(move |m| measure_row(*pid, m)));
+    let text = format_table(&["process", "measure", "as it is", ""], &rows.collect::<Vec<_>>());
     let text = if missing { text + "\n`deploy/clavigerd.service` takes all of these measures" } else { text };
     let exit = if missing { EXIT_FAILED } else { 0 };
-    Ok(Report { exit, ..Report::new(json!({ "nodes": json.collect::<Vec<_>>() }), text) })
+    Ok(CommandReport { exit, ..CommandReport::new(json!({ "nodes": json.collect::<Vec<_>>() }), text) })
 }
 
-fn row(pid: u32, measure: &Measure) -> Vec<String> {
+fn measure_row(pid: u32, measure: &HardeningMeasure) -> Vec<String> {
     let verdict = match measure.good {
         Some(true) => "good",
         Some(false) => "MISSING",
         None => "",
     };
-    vec![pid.to_string(), measure.what.to_owned(), measure.is.clone(), verdict.to_owned()]
+    vec![pid.to_string(), measure.name.to_owned(), measure.state.clone(), verdict.to_owned()]
 }
 
-fn pids() -> Result<Vec<u32>, Failure> {
-    let listed = fs::read_dir("/proc").map_err(|why| Failure::new(format!("/proc cannot be read: {why}")))?;
+fn clavigerd_pids() -> Result<Vec<u32>, Failure> {
+    let listed = fs::read_dir("/proc").map_err(|error| Failure::new(format!("/proc cannot be read: {error}")))?;
     let numbers = listed.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     let ours = |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "clavigerd\n");
     let mut pids: Vec<u32> = numbers.filter(ours).collect();
@@ -73,26 +74,26 @@ fn pids() -> Result<Vec<u32>, Failure> {
     Ok(pids)
 }
 
-impl Seen {
+impl ProcessInfo {
     /// None if the process has ended in the meantime.
-    fn look(pid: u32) -> Option<Seen> {
+    fn from_proc(pid: u32) -> Option<ProcessInfo> {
         let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
         let owner = fs::metadata(format!("/proc/{pid}/status")).ok()?.uid();
         let swaps = fs::read_to_string("/proc/swaps").map_or(0, |swaps| swaps.lines().count().saturating_sub(1));
-        Some(Seen { pid, status: read("status")?, limits: read("limits")?, owner, swaps })
+        Some(ProcessInfo { pid, status: read("status")?, limits: read("limits")?, owner, swaps })
     }
 
-    fn measures(&self) -> Vec<Measure> {
-        let measure = |what, is: &str, good| Measure { what, is: is.to_owned(), good };
+    fn check_measures(&self) -> Vec<HardeningMeasure> {
+        let measure = |name, is: &str, good| HardeningMeasure { name, state: is.to_owned(), good };
         let either = |what, good: bool, yes, no| measure(what, if good { yes } else { no }, Some(good));
-        let user = self.field("Uid:", 1);
-        let (root, swapped) = (user == "0", self.field("VmSwap:", 0));
+        let user = self.status_field("Uid:", 1);
+        let (root, swapped) = (user == "0", self.status_field("VmSwap:", 0));
         let of_others = match root {
             true => measure("memory, for others of its user", "its user is root, who can read it", None),
             false => either("memory, for others of its user", self.owner == 0, "shut", "debuggers can read it"),
         };
         // A library may have locked a few pages only.
-        let kib = |name| self.field(name, 0).parse::<u64>().unwrap_or_default();
+        let kib = |name| self.status_field(name, 0).parse::<u64>().unwrap_or_default();
         let locked = kib("VmLck:") > 0 && kib("VmLck:") >= kib("VmRSS:");
         let swap = match (locked, self.swaps) {
             (true, _) => "its memory is locked",
@@ -101,27 +102,27 @@ impl Seen {
         };
         vec![
             either("user", !root, user, "root: an attacker in this process controls the host"),
-            either("core dumps", self.dumps_nothing(), "none", "its memory can be written to a disk"),
+            either("core dumps", self.has_core_dumps_disabled(), "none", "its memory can be written to a disk"),
             of_others,
             measure("swap", swap, Some((locked || self.swaps == 0) && matches!(swapped, "0" | ""))),
             either(
                 "new privileges",
-                self.field("NoNewPrivs:", 0) == "1",
+                self.status_field("NoNewPrivs:", 0) == "1",
                 "none",
                 "a program that it starts can get some",
             ),
-            either("capabilities", self.field("CapEff:", 0).trim_matches('0').is_empty(), "none", "it has some"),
-            either("system calls", self.field("Seccomp:", 0) == "2", "filtered", "not filtered"),
+            either("capabilities", self.status_field("CapEff:", 0).trim_matches('0').is_empty(), "none", "it has some"),
+            either("system calls", self.status_field("Seccomp:", 0) == "2", "filtered", "not filtered"),
         ]
     }
 
     /// Word number `at` after `name` in the status.
-    fn field(&self, name: &str, at: usize) -> &str {
+    fn status_field(&self, name: &str, at: usize) -> &str {
         let line = self.status.lines().find_map(|line| line.strip_prefix(name));
         line.and_then(|line| line.split_whitespace().nth(at)).unwrap_or_default()
     }
 
-    fn dumps_nothing(&self) -> bool {
+    fn has_core_dumps_disabled(&self) -> bool {
         let line = self.limits.lines().find_map(|line| line.strip_prefix("Max core file size"));
         line.is_some_and(|line| line.split_whitespace().take(2).eq(["0", "0"]))
     }
@@ -138,23 +139,28 @@ Max locked memory         unlimited            unlimited            bytes
 ";
 
     /// A process as `deploy/clavigerd.service` runs it.
-    fn shut_off() -> Seen {
+    fn hardened_process() -> ProcessInfo {
         let status = "Name:\tclavigerd\nUid:\t997\t997\t997\t997\nVmLck:\t  90112 kB\nVmRSS:\t  61440 kB\nVmSwap:\t       0 kB\nCapEff:\t0000000000000000\n\
                       NoNewPrivs:\t1\nSeccomp:\t2\n";
-        Seen { pid: 7, status: status.into(), limits: LIMITS.into(), owner: 0, swaps: 1 }
+        ProcessInfo { pid: 7, status: status.into(), limits: LIMITS.into(), owner: 0, swaps: 1 }
     }
 
-    fn missing(seen: &Seen) -> Vec<&'static str> {
-        seen.measures().into_iter().filter(|measure| measure.good == Some(false)).map(|measure| measure.what).collect()
+    fn missing_measures(process: &ProcessInfo) -> Vec<&'static str> {
+        process
+            .check_measures()
+            .into_iter()
+            .filter(|measure| measure.good == Some(false))
+            .map(|measure| measure.name)
+            .collect()
     }
 
     #[test]
     fn each_measure_that_is_missing_is_named() {
-        assert_eq!(missing(&shut_off()), Vec::<&str>::new());
+        assert_eq!(missing_measures(&hardened_process()), Vec::<&str>::new());
         let with = |from: &str, to: &str| {
-            let seen = shut_off();
-            assert!(seen.status.contains(from), "{from}");
-            missing(&Seen { status: seen.status.replace(from, to), ..seen })
+            let process = hardened_process();
+            assert!(process.status.contains(from), "{from}");
+            missing_measures(&ProcessInfo { status: process.status.replace(from, to), ..process })
         };
         assert_eq!(with("997\t997\t997", "0\t0\t0"), ["user"]);
         assert_eq!(with("90112 kB", "0 kB"), ["swap"]);
@@ -167,15 +173,18 @@ Max locked memory         unlimited            unlimited            bytes
         assert_eq!(with("NoNewPrivs:\t1", "NoNewPrivs:\t0"), ["new privileges"]);
         assert_eq!(with("CapEff:\t0000000000000000", "CapEff:\t0000000000004000"), ["capabilities"]);
         assert_eq!(with("Seccomp:\t2", "Seccomp:\t0"), ["system calls"]);
-        assert_eq!(missing(&Seen { owner: 997, ..shut_off() }), ["memory, for others of its user"]);
+        assert_eq!(
+            missing_measures(&ProcessInfo { owner: 997, ..hardened_process() }),
+            ["memory, for others of its user"]
+        );
         let dumps = LIMITS.replace("size        0 ", "size        unlimited ");
-        assert_eq!(missing(&Seen { limits: dumps, ..shut_off() }), ["core dumps"]);
+        assert_eq!(missing_measures(&ProcessInfo { limits: dumps, ..hardened_process() }), ["core dumps"]);
     }
 
     #[test]
     fn a_host_without_swap_needs_no_locked_memory() {
-        let seen = shut_off();
-        let status = seen.status.replace("90112 kB", "0 kB");
-        assert_eq!(missing(&Seen { status, swaps: 0, ..seen }), Vec::<&str>::new());
+        let process = hardened_process();
+        let status = process.status.replace("90112 kB", "0 kB");
+        assert_eq!(missing_measures(&ProcessInfo { status, swaps: 0, ..process }), Vec::<&str>::new());
     }
 }

@@ -2,68 +2,68 @@
 
 use crate::clock;
 use crate::period;
-use crate::role::allowed;
+use crate::role::allowed_uses;
 use claviger_client::v1;
 use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::error::InvalidRequestKind;
 use claviger_core::name::{Digest, KeyHash};
-use claviger_core::policy::Use;
+use claviger_core::policy::GrantUse;
 use claviger_core::time::UnixMs;
 use serde_json::{Value, json};
 use std::fmt::Display;
 use std::str::FromStr;
 
 /// Reads a number of 32 hexadecimal digits that was read out to the user. Case and blanks do not matter.
-pub fn heard<T: FromStr>(typed: &str) -> Result<T, String> {
+pub fn parse_spoken_id<T: FromStr>(typed: &str) -> Result<T, String> {
     let digits: String = typed.chars().filter(|c| !c.is_whitespace()).collect();
     let wrong = |_| {
         format!(
             "the number has 32 digits, 0 to 9 and a to f, but you typed {}",
-            counted(digits.chars().count(), "character")
+            pluralize(digits.chars().count(), "character")
         )
     };
     digits.to_lowercase().parse().map_err(wrong)
 }
 
 /// A timestamp in RFC 3339; empty if there is none.
-pub fn time(stamp: Option<&prost_types::Timestamp>) -> String {
-    stamp.map(|stamp| unix_ms(Some(stamp)).to_string()).unwrap_or_default()
+pub fn format_timestamp(stamp: Option<&prost_types::Timestamp>) -> String {
+    stamp.map(|stamp| to_unix_ms(Some(stamp)).to_string()).unwrap_or_default()
 }
 
 /// As [`time`], without milliseconds.
-pub fn second(stamp: Option<&prost_types::Timestamp>) -> String {
-    stamp.map(|stamp| to_the_second(unix_ms(Some(stamp)))).unwrap_or_default()
+pub fn format_timestamp_seconds(stamp: Option<&prost_types::Timestamp>) -> String {
+    stamp.map(|stamp| format_unix_seconds(to_unix_ms(Some(stamp)))).unwrap_or_default()
 }
 
-pub fn to_the_second(at: UnixMs) -> String {
+pub fn format_unix_seconds(at: UnixMs) -> String {
     UnixMs(at.0 - at.0 % 1_000).to_string().replace(".000Z", "Z")
 }
 
 /// 0 if there is no timestamp.
-pub fn unix_ms(stamp: Option<&prost_types::Timestamp>) -> UnixMs {
+pub fn to_unix_ms(stamp: Option<&prost_types::Timestamp>) -> UnixMs {
     let stamp = stamp.copied().unwrap_or_default();
     let seconds = u64::try_from(stamp.seconds).unwrap_or_default();
     let ms = u64::try_from(stamp.nanos).unwrap_or_default() / 1_000_000;
     UnixMs(seconds.saturating_mul(1_000).saturating_add(ms))
 }
 
-pub fn timestamp(at: UnixMs) -> prost_types::Timestamp {
+pub fn to_timestamp(at: UnixMs) -> prost_types::Timestamp {
     prost_types::Timestamp { seconds: (at.0 / 1_000).cast_signed(), nanos: (at.0 % 1_000 * 1_000_000) as i32 }
 }
 
 /// `1 key`, `2 keys`.
-pub fn counted<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
+pub fn pluralize<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
     format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
 }
 
 /// What follows "There": `is 1 key`, `are 2 keys`.
-pub fn there(count: usize, noun: &str) -> String {
-    format!("{} {}", if count == 1 { "is" } else { "are" }, counted(count, noun))
+pub fn pluralize_with_verb(count: usize, noun: &str) -> String {
+    format!("{} {}", if count == 1 { "is" } else { "are" }, pluralize(count, noun))
 }
 
 /// Quotes one word of a command that people copy into a shell. Valid names need no quotes, but a malicious node must
 /// not be able to inject commands.
-pub fn quoted(word: &str) -> String {
+pub fn shell_quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:+=,".contains(c);
     match !word.is_empty() && word.chars().all(is_plain) {
         true => word.to_owned(),
@@ -74,11 +74,11 @@ pub fn quoted(word: &str) -> String {
 /// True for the outcomes that `audit search --refused` finds.
 pub fn is_refusal(outcome: &str) -> bool {
     outcome != "ok"
-        && (matches!(outcome, "denied" | "unauthenticated") || InvalidRequestKind::from_word(outcome).is_some())
+        && (matches!(outcome, "denied" | "unauthenticated") || InvalidRequestKind::from_label(outcome).is_some())
 }
 
 /// `open`, `sealed`, `uninitialized` or `unknown`.
-pub fn seal_state(state: i32) -> &'static str {
+pub fn seal_state_label(state: i32) -> &'static str {
     match v1::SealState::try_from(state) {
         Ok(v1::SealState::Open) => "open",
         Ok(v1::SealState::Sealed) => "sealed",
@@ -87,7 +87,7 @@ pub fn seal_state(state: i32) -> &'static str {
     }
 }
 
-pub fn key_state(state: i32) -> &'static str {
+pub fn key_state_label(state: i32) -> &'static str {
     match v1::KeyState::try_from(state) {
         Ok(v1::KeyState::Enabled) => "enabled",
         Ok(v1::KeyState::Disabled) => "disabled",
@@ -95,11 +95,11 @@ pub fn key_state(state: i32) -> &'static str {
     }
 }
 
-pub fn algorithm(number: i32) -> String {
-    Algorithm::from_number(number).map_or("unknown", Algorithm::word).to_lowercase()
+pub fn algorithm_label(number: i32) -> String {
+    Algorithm::from_number(number).map_or("unknown", Algorithm::as_str).to_lowercase()
 }
 
-pub fn version_state(version: &v1::KeyVersion) -> &'static str {
+pub fn version_state_label(version: &v1::KeyVersion) -> &'static str {
     match v1::KeyVersionState::try_from(version.state) {
         Ok(v1::KeyVersionState::Unspecified | v1::KeyVersionState::Enabled) => "enabled",
         Ok(v1::KeyVersionState::Disabled) => "disabled",
@@ -110,8 +110,8 @@ pub fn version_state(version: &v1::KeyVersion) -> &'static str {
 }
 
 /// The day, in UTC.
-pub fn last_use(version: &v1::KeyVersion) -> Option<String> {
-    Some(time(Some(&version.last_use_time?)).split_once('T')?.0.to_owned())
+pub fn last_use_date(version: &v1::KeyVersion) -> Option<String> {
+    Some(format_timestamp(Some(&version.last_use_time?)).split_once('T')?.0.to_owned())
 }
 
 /// The names of the roles on the command line.
@@ -127,26 +127,26 @@ pub fn has_role(role: &v1::Role, kind: v1::RoleKind) -> bool {
     role.kinds.contains(&kind.into())
 }
 
-fn role_kind(kind: i32) -> &'static str {
+fn role_kind_label(kind: i32) -> &'static str {
     ROLES.into_iter().find(|(k, _)| *k as i32 == kind).map_or("unknown", |(_, word)| word)
 }
 
 pub fn key_json(key: &v1::Key) -> Value {
-    let maybe = |stamp: Option<prost_types::Timestamp>| stamp.map(|stamp| time(Some(&stamp)));
+    let maybe = |stamp: Option<prost_types::Timestamp>| stamp.map(|stamp| format_timestamp(Some(&stamp)));
     let version = |v: &v1::KeyVersion| {
         json!({
-            "number": v.number, "create_time": time(v.create_time.as_ref()), "state": version_state(v), "imported": v.imported,
-            "destroy_time": maybe(v.destroy_time), "last_use": last_use(v),
+            "number": v.number, "create_time": format_timestamp(v.create_time.as_ref()), "state": version_state_label(v), "imported": v.imported,
+            "destroy_time": maybe(v.destroy_time), "last_use": last_use_date(v),
         })
     };
     json!({
-        "name": key.name, "id": hex::encode(&key.id), "algorithm": algorithm(key.algorithm), "state": key_state(key.state),
+        "name": key.name, "id": hex::encode(&key.id), "algorithm": algorithm_label(key.algorithm), "state": key_state_label(key.state),
         "primary_version": key.primary_version, "min_decrypt_version": key.min_decrypt_version,
         "versions": key.versions.iter().map(version).collect::<Vec<_>>(), "labels": key.labels,
-        "create_time": time(key.create_time.as_ref()), "update_time": time(key.update_time.as_ref()),
+        "create_time": format_timestamp(key.create_time.as_ref()), "update_time": format_timestamp(key.update_time.as_ref()),
         "revision": key.revision, "deletion_protected": key.deletion_protected, "exportable": key.exportable,
-        "rotation_period_seconds": period::seconds(key.rotation_period), "next_rotation_time": maybe(key.next_rotation_time),
-        "destroy_scheduled_seconds": period::seconds(key.destroy_scheduled_duration),
+        "rotation_period_seconds": period::to_seconds(key.rotation_period), "next_rotation_time": maybe(key.next_rotation_time),
+        "destroy_scheduled_seconds": period::to_seconds(key.destroy_scheduled_duration),
     })
 }
 
@@ -157,17 +157,25 @@ pub fn primary_version(key: &v1::Key) -> Option<&v1::KeyVersion> {
 
 pub fn key_row(key: &v1::Key) -> Vec<String> {
     let labels: Vec<String> = key.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let signs = Algorithm::from_number(key.algorithm).is_some_and(|known| known.check(Purpose::Sign).is_ok());
+    let signs = Algorithm::from_number(key.algorithm).is_some_and(|known| known.check_purpose(Purpose::Sign).is_ok());
     let verb = if signs { "verifies" } else { "decrypts" };
     let versions = format!("{} ({verb} from {})", key.primary_version, key.min_decrypt_version);
     // A key whose primary version does not work must not look healthy.
-    let primary = primary_version(key).map(version_state).filter(|state| *state != "enabled");
-    let state = primary.map_or(key_state(key.state).into(), |state| format!("version {} {state}", key.primary_version));
-    vec![key.name.clone(), state, versions, time(key.update_time.as_ref()), algorithm(key.algorithm), labels.join(" ")]
+    let primary = primary_version(key).map(version_state_label).filter(|state| *state != "enabled");
+    let state =
+        primary.map_or(key_state_label(key.state).into(), |state| format!("version {} {state}", key.primary_version));
+    vec![
+        key.name.clone(),
+        state,
+        versions,
+        format_timestamp(key.update_time.as_ref()),
+        algorithm_label(key.algorithm),
+        labels.join(" "),
+    ]
 }
 
 /// Column names of [`key_row`].
-pub const KEY_HEAD: [&str; 6] = ["key", "state", "version", "changed", "algorithm", "labels"];
+pub const KEY_COLUMNS: [&str; 6] = ["key", "state", "version", "changed", "algorithm", "labels"];
 
 pub fn role_json(role: &v1::Role) -> Value {
     let grant = |g: &v1::KeyGrant| {
@@ -178,65 +186,75 @@ pub fn role_json(role: &v1::Role) -> Value {
         })
     };
     json!({
-        "identity": role.identity, "kinds": role.kinds.iter().map(|k| role_kind(*k)).collect::<Vec<_>>(),
+        "identity": role.identity, "kinds": role.kinds.iter().map(|k| role_kind_label(*k)).collect::<Vec<_>>(),
         "keys": role.keys.iter().map(grant).collect::<Vec<_>>(), "revision": role.revision,
     })
 }
 
 pub fn role_row(role: &v1::Role) -> Vec<String> {
-    let kinds: Vec<&str> = role.kinds.iter().map(|k| role_kind(*k)).collect();
-    let uses = |g: &v1::KeyGrant| allowed(g).map(Use::word).collect::<Vec<_>>().join(",");
+    let kinds: Vec<&str> = role.kinds.iter().map(|k| role_kind_label(*k)).collect();
+    let uses = |g: &v1::KeyGrant| allowed_uses(g).map(GrantUse::as_str).collect::<Vec<_>>().join(",");
     let keys: Vec<String> = role.keys.iter().map(|g| format!("{}={}", g.key, uses(g))).collect();
     vec![role.identity.clone(), kinds.join(" "), keys.join(" ")]
 }
 
 /// Column names of [`role_row`].
-pub const ROLE_HEAD: [&str; 3] = ["identity", "roles", "keys"];
+pub const ROLE_COLUMNS: [&str; 3] = ["identity", "roles", "keys"];
 
-pub fn key_hash(bytes: &[u8]) -> String {
+pub fn format_key_hash(bytes: &[u8]) -> String {
     <[u8; 32]>::try_from(bytes).map_or_else(|_| hex::encode(bytes), |array| KeyHash(array).to_string())
 }
 
-pub fn page_json(page: &v1::AuditPage) -> Value {
+pub fn audit_record_json(record: &v1::AuditPage) -> Value {
     json!({
-        "number": page.number, "time": time(page.time.as_ref()), "caller": page.caller, "operation": page.operation,
-        "outcome": page.outcome, "resource": page.resource, "revision": page.revision, "count": page.count,
-        "destination": page.destination, "node": page.node, "key_hash": page.key_hash,
-        "resource_name": page.resource_name, "destination_name": page.destination_name,
+        "number": record.number, "time": format_timestamp(record.time.as_ref()), "caller": record.caller, "operation": record.operation,
+        "outcome": record.outcome, "resource": record.resource, "revision": record.revision, "count": record.count,
+        "destination": record.destination, "node": record.node, "key_hash": record.key_hash,
+        "resource_name": record.resource_name, "destination_name": record.destination_name,
     })
 }
 
 /// What an audit record is about, and what it changes or leads to: names, or the first digits of hashes.
-pub fn page_subjects(page: &v1::AuditPage) -> [String; 2] {
-    let told = |name: &String, hash: &String| match name.is_empty() {
+pub fn audit_record_subjects(record: &v1::AuditPage) -> [String; 2] {
+    let name_or_hash = |name: &String, hash: &String| match name.is_empty() {
         true => hash.get(..16).map(|digits| format!("#{digits}")).unwrap_or_default(),
         false => name.clone(),
     };
-    [told(&page.resource_name, &page.resource), told(&page.destination_name, &page.destination)]
+    [name_or_hash(&record.resource_name, &record.resource), name_or_hash(&record.destination_name, &record.destination)]
 }
 
-pub fn page_line(page: &v1::AuditPage) -> String {
+pub fn audit_record_line(record: &v1::AuditPage) -> String {
     let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     // Nodes of earlier releases do not send their number.
-    let node = if page.node == 0 { String::new() } else { format!("  node {}", page.node) };
-    let [subject, detail] = page_subjects(page);
+    let node = if record.node == 0 { String::new() } else { format!("  node {}", record.node) };
+    let [subject, detail] = audit_record_subjects(record);
     let detail = if detail.is_empty() { detail } else { format!("  {detail}") };
-    let times = if page.count > 1 { format!("  x{}", page.count) } else { String::new() };
-    let (when, number, outcome) = (time(page.time.as_ref()), page.number, &page.outcome);
-    let [operation, caller, subject] = [&page.operation, &page.caller, &subject].map(|text| or_dash(text));
+    let times = if record.count > 1 { format!("  x{}", record.count) } else { String::new() };
+    let (when, number, outcome) = (format_timestamp(record.time.as_ref()), record.number, &record.outcome);
+    let [operation, caller, subject] = [&record.operation, &record.caller, &subject].map(|text| or_dash(text));
     format!("{when}{node}  {number}  {operation}  {outcome}  {caller}  {subject}{detail}{times}")
 }
 
-/// Column names of [`page_csv`].
-pub const CSV_HEAD: &str = "time,node,number,operation,outcome,caller,subject,detail,count,certificate";
+/// Column names of [`audit_record_csv`].
+pub const CSV_HEADER: &str = "time,node,number,operation,outcome,caller,subject,detail,count,certificate";
 
-pub fn page_csv(page: &v1::AuditPage) -> String {
-    let [subject, detail] = page_subjects(page);
-    let numbers = [page.node, page.number, page.count].map(|number| number.to_string());
+pub fn audit_record_csv(record: &v1::AuditPage) -> String {
+    let [subject, detail] = audit_record_subjects(record);
+    let numbers = [record.node, record.number, record.count].map(|number| number.to_string());
     let [node, number, count] = &numbers;
-    let when = time(page.time.as_ref());
-    let cells =
-        [&when, node, number, &page.operation, &page.outcome, &page.caller, &subject, &detail, count, &page.key_hash];
+    let when = format_timestamp(record.time.as_ref());
+    let cells = [
+        &when,
+        node,
+        number,
+        &record.operation,
+        &record.outcome,
+        &record.caller,
+        &subject,
+        &detail,
+        count,
+        &record.key_hash,
+    ];
     cells.map(|text| csv_cell(text)).join(",")
 }
 
@@ -249,22 +267,23 @@ fn csv_cell(text: &str) -> String {
 }
 
 /// True if `typed` is this digest. Case and blanks do not matter: people type it as it is read out to them.
-pub fn is_named(digest: &Digest, named: &str) -> bool {
-    let named: String = named.chars().filter(|c| !c.is_whitespace()).collect();
-    named.eq_ignore_ascii_case(&digest.to_string())
+pub fn matches_typed_digest(digest: &Digest, typed: &str) -> bool {
+    let typed: String = typed.chars().filter(|c| !c.is_whitespace()).collect();
+    typed.eq_ignore_ascii_case(&digest.to_string())
 }
 
 pub fn signers_json(signers: &[v1::Signer]) -> Vec<Value> {
-    let told = |one: &v1::Signer| json!({ "identity": one.identity, "time": time(one.time.as_ref()) });
-    signers.iter().map(told).collect()
+    let signer_json =
+        |one: &v1::Signer| json!({ "identity": one.identity, "time": format_timestamp(one.time.as_ref()) });
+    signers.iter().map(signer_json).collect()
 }
 
 pub fn signers_text(signers: &[v1::Signer]) -> String {
-    signers.iter().map(|one| format!("\n  {}, at {}", one.identity, time(one.time.as_ref()))).collect()
+    signers.iter().map(|one| format!("\n  {}, at {}", one.identity, format_timestamp(one.time.as_ref()))).collect()
 }
 
 /// The last parts of the identities, as "ada, ben and cleo".
-pub fn names(identities: &[String]) -> String {
+pub fn join_short_names(identities: &[String]) -> String {
     let short: Vec<&str> = identities.iter().map(|one| one.rsplit('/').next().unwrap_or(one)).collect();
     match &short[..] {
         [] => "nobody".to_owned(),
@@ -274,21 +293,21 @@ pub fn names(identities: &[String]) -> String {
 }
 
 pub fn ceremony_json(ceremony: &v1::Ceremony) -> Value {
-    let share = |s: &v1::AcceptedShare| json!({ "index": s.index, "holder": s.holder, "bearer": s.bearer, "time": time(s.time.as_ref()) });
+    let share = |s: &v1::AcceptedShare| json!({ "index": s.index, "holder": s.holder, "bearer": s.bearer, "time": format_timestamp(s.time.as_ref()) });
     json!({
         "id": hex::encode(&ceremony.id), "host": ceremony.host, "threshold": ceremony.threshold, "opener": ceremony.opener,
-        "open_time": time(ceremony.open_time.as_ref()), "expire_time": time(ceremony.expire_time.as_ref()),
+        "open_time": format_timestamp(ceremony.open_time.as_ref()), "expire_time": format_timestamp(ceremony.expire_time.as_ref()),
         "accepted": ceremony.accepted.iter().map(share).collect::<Vec<_>>(), "complete": ceremony.complete,
     })
 }
 
 /// The expiry time, with the time that is left.
-pub fn until(expires: UnixMs) -> String {
-    format!("{expires} ({})", left(expires, clock::now()))
+pub fn format_expiry(expires: UnixMs) -> String {
+    format!("{expires} ({})", format_time_left(expires, clock::now()))
 }
 
 /// The time that is left, in words. People read it more easily than a time in UTC.
-pub fn left(until: UnixMs, now: UnixMs) -> String {
+pub fn format_time_left(until: UnixMs, now: UnixMs) -> String {
     let minutes = until.0.saturating_sub(now.0) / 60_000;
     match minutes {
         _ if until <= now => "over".to_owned(),
@@ -301,20 +320,20 @@ pub fn left(until: UnixMs, now: UnixMs) -> String {
 
 /// All digits, in groups of four, to be read out. The first digits are not enough: an attacker could make another
 /// number that begins with them.
-pub fn aloud(digits: &str) -> String {
+pub fn group_digits(digits: &str) -> String {
     let digits: Vec<char> = digits.chars().collect();
     digits.chunks(4).map(String::from_iter).collect::<Vec<_>>().join(" ")
 }
 
 /// The time at which an incomplete ceremony ends.
-fn expiry(ceremony: &v1::Ceremony) -> UnixMs {
+fn ceremony_expiry(ceremony: &v1::Ceremony) -> UnixMs {
     let stamp = ceremony.expire_time.unwrap_or_default();
     UnixMs(u64::try_from(stamp.seconds).unwrap_or_default().saturating_mul(1_000))
 }
 
 /// True while the ceremony accepts shares.
-pub fn runs(ceremony: &v1::Ceremony) -> bool {
-    !ceremony.complete && clock::now() < expiry(ceremony)
+pub fn is_running(ceremony: &v1::Ceremony) -> bool {
+    !ceremony.complete && clock::now() < ceremony_expiry(ceremony)
 }
 
 /// Shows the progress of a ceremony, and who has offered which share.
@@ -326,12 +345,15 @@ pub fn ceremony_text(ceremony: &v1::Ceremony) -> String {
     match ceremony.complete {
         true => text += ": all that are needed have come",
         false => {
-            let (until, left) = (time(ceremony.expire_time.as_ref()), left(expiry(ceremony), clock::now()));
+            let (until, left) = (
+                format_timestamp(ceremony.expire_time.as_ref()),
+                format_time_left(ceremony_expiry(ceremony), clock::now()),
+            );
             text += &format!(", until {until} ({left})");
         }
     }
     for share in &ceremony.accepted {
-        text += &format!("\n  share {} of {}, at {}", share.index, share.holder, time(share.time.as_ref()));
+        text += &format!("\n  share {} of {}, at {}", share.index, share.holder, format_timestamp(share.time.as_ref()));
     }
     text
 }
@@ -341,27 +363,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_of_a_spreadsheet_stays_text() {
+    fn csv_cells_escape_formulas_and_quotes() {
         let cells = ["=1+1", "+a", "-a", "@a", "a=b", "a,\"b\"", "-a,b", ""].map(csv_cell);
         assert_eq!(cells, ["'=1+1", "'+a", "'-a", "'@a", "a=b", "\"a,\"\"b\"\"\"", "\"'-a,b\"", ""]);
-        let page = v1::AuditPage { node: 2, number: 7, operation: "=cmd()".into(), count: 1, ..Default::default() };
-        assert_eq!(page_csv(&page), ",2,7,'=cmd(),,,,,1,");
-        assert_eq!(page_csv(&page).matches(',').count(), CSV_HEAD.matches(',').count());
+        let record = v1::AuditPage { node: 2, number: 7, operation: "=cmd()".into(), count: 1, ..Default::default() };
+        assert_eq!(audit_record_csv(&record), ",2,7,'=cmd(),,,,,1,");
+        assert_eq!(audit_record_csv(&record).matches(',').count(), CSV_HEADER.matches(',').count());
     }
 
     #[test]
-    fn a_word_of_a_command_stays_one_word() {
-        assert_eq!(quoted("spiffe://a.example/claviger/service/b-1"), "spiffe://a.example/claviger/service/b-1");
+    fn shell_quote_yields_exactly_one_shell_word() {
+        assert_eq!(shell_quote("spiffe://a.example/claviger/service/b-1"), "spiffe://a.example/claviger/service/b-1");
         for word in ["", "a b", "$(echo x)", "`echo x`", "a';echo x;'", "*", "<b>\"x\"", "~"] {
-            let line = format!("set -- {}; printf '%s|%s' $# \"$1\"", quoted(word));
+            let line = format!("set -- {}; printf '%s|%s' $# \"$1\"", shell_quote(word));
             let printed = std::process::Command::new("sh").args(["-c", &line]).output().unwrap().stdout;
             assert_eq!(String::from_utf8(printed).unwrap(), format!("1|{word}"));
         }
     }
 
     #[test]
-    fn a_page_is_told_by_names_and_else_by_hashes() {
-        let page = v1::AuditPage {
+    fn audit_record_line_shows_names_or_else_hashes() {
+        let record = v1::AuditPage {
             node: 2,
             number: 7,
             operation: "SetRole".into(),
@@ -373,22 +395,22 @@ mod tests {
             count: 3,
             ..Default::default()
         };
-        assert_eq!(page_line(&page), "  node 2  7  SetRole  ok  root  #abababababababab  gave auditor  x3");
-        let old = v1::AuditPage { node: 0, resource: String::new(), destination_name: String::new(), ..page };
-        assert_eq!(page_line(&old), "  7  SetRole  ok  root  -  #cdcdcdcdcdcdcdcd  x3");
+        assert_eq!(audit_record_line(&record), "  node 2  7  SetRole  ok  root  #abababababababab  gave auditor  x3");
+        let old = v1::AuditPage { node: 0, resource: String::new(), destination_name: String::new(), ..record };
+        assert_eq!(audit_record_line(&old), "  7  SetRole  ok  root  -  #cdcdcdcdcdcdcdcd  x3");
     }
 
     #[test]
-    fn words_of_the_wire_are_told_plainly() {
+    fn times_digits_and_enums_are_formatted_for_people() {
         let stamp = prost_types::Timestamp { seconds: 951_782_400, nanos: 123_000_000 };
-        assert_eq!(time(Some(&stamp)), "2000-02-29T00:00:00.123Z");
-        assert_eq!(time(None), "");
-        let left = |ms: u64| left(UnixMs(60_000 + ms), UnixMs(60_000));
+        assert_eq!(format_timestamp(Some(&stamp)), "2000-02-29T00:00:00.123Z");
+        assert_eq!(format_timestamp(None), "");
+        let left = |ms: u64| format_time_left(UnixMs(60_000 + ms), UnixMs(60_000));
         assert_eq!(
             [0, 59_999, 3_599_000, 86_400_000].map(left),
             ["over", "less than a minute left", "59 minutes left", "24 hours left"]
         );
-        assert_eq!(aloud("6f1c2a0b9d"), "6f1c 2a0b 9d");
-        assert_eq!((seal_state(3), seal_state(77), role_kind(5)), ("open", "unknown", "key_user"));
+        assert_eq!(group_digits("6f1c2a0b9d"), "6f1c 2a0b 9d");
+        assert_eq!((seal_state_label(3), seal_state_label(77), role_kind_label(5)), ("open", "unknown", "key_user"));
     }
 }

@@ -1,9 +1,9 @@
 //! Errors of commands: what is wrong, what to do next, and the exit code.
 
 use crate::clock;
-use crate::output::Format;
+use crate::output::OutputFormat;
 use claviger_client::{ConfigError, Error, StreamError, Tried, Why};
-use claviger_core::policy::{Operation, requirement};
+use claviger_core::policy::{Operation, describe_required_right};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -27,31 +27,32 @@ pub struct Failure {
     /// 1, or 2 if the cluster is sealed.
     pub exit: u8,
     /// True if a later attempt can succeed: a node did not answer, or was not ready.
-    pub passes: bool,
+    pub is_transient: bool,
 }
 
 impl Failure {
     pub fn new(message: impl Into<String>) -> Self {
-        Failure { message: message.into(), reason: "failed".into(), next: None, exit: EXIT_FAILED, passes: false }
+        Failure { message: message.into(), reason: "failed".into(), next: None, exit: EXIT_FAILED, is_transient: false }
     }
 
     #[must_use]
-    pub fn next(mut self, next: impl Into<String>) -> Self {
+    pub fn with_next_step(mut self, next: impl Into<String>) -> Self {
         self.next = Some(next.into());
         self
     }
 
     #[must_use]
-    pub fn because(self, reason: &str) -> Self {
+    pub fn with_reason(self, reason: &str) -> Self {
         Failure { reason: reason.into(), ..self }
     }
 
     /// Rewrites the denial of a preparatory call, so that it names what `purpose` needs.
     #[must_use]
-    pub fn on_the_way_to(self, purpose: Operation) -> Self {
+    pub fn with_intended_operation(self, purpose: Operation) -> Self {
         match self.message.split_once(" may not call ") {
-            Some((who, call)) if &*self.reason == "denied" && !call.starts_with(purpose.word()) => {
-                let message = format!("{who} may not call {}: that needs {}", purpose.word(), requirement(purpose));
+            Some((who, call)) if &*self.reason == "denied" && !call.starts_with(purpose.as_str()) => {
+                let message =
+                    format!("{who} may not call {}: that needs {}", purpose.as_str(), describe_required_right(purpose));
                 Failure { message, ..self }
             }
             _ => self,
@@ -59,19 +60,21 @@ impl Failure {
     }
 
     /// Prints the error to standard error, also as JSON: scripts take the standard output for a result, such as a ciphertext.
-    pub fn tell(&self, format: Format) -> ExitCode {
+    pub fn print(&self, format: OutputFormat) -> ExitCode {
         let Failure { message, reason, next, .. } = self;
         let text = match (format, next) {
-            (Format::Json, _) => json!({ "error": { "reason": reason, "message": message, "next": next } }).to_string(),
-            (Format::Table | Format::Csv, Some(next)) => format!("claviger: {message}\n  next: {next}"),
-            (Format::Table | Format::Csv, None) => format!("claviger: {message}"),
+            (OutputFormat::Json, _) => {
+                json!({ "error": { "reason": reason, "message": message, "next": next } }).to_string()
+            }
+            (OutputFormat::Table | OutputFormat::Csv, Some(next)) => format!("claviger: {message}\n  next: {next}"),
+            (OutputFormat::Table | OutputFormat::Csv, None) => format!("claviger: {message}"),
         };
         let _ = writeln!(std::io::stderr().lock(), "{text}"); // ignored: there is no other place to report it
         ExitCode::from(self.exit)
     }
 
     fn sealed(message: String, next: &str) -> Self {
-        Failure { exit: EXIT_SEALED, ..Failure::new(message).next(next) }
+        Failure { exit: EXIT_SEALED, ..Failure::new(message).with_next_step(next) }
     }
 }
 
@@ -95,41 +98,41 @@ impl From<ConfigError> for Failure {
                 "check --tls-ca, --tls-cert and --tls-key, or CLAVIGER_CA, CLAVIGER_CERT and CLAVIGER_KEY_FILE"
             }
         };
-        Failure::new(cause.to_string()).because("config").next(next)
+        Failure::new(cause.to_string()).with_reason("config").with_next_step(next)
     }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let (message, reason) = (error.to_string(), reason(&error).to_owned());
+        let (message, reason) = (error.to_string(), reason_code(&error).to_owned());
         let failure = match error {
             // The call waits for approvals: it was not refused.
-            Error::Refused { reason, message, .. } if reason == "unapproved" => refused(message, &reason),
-            Error::Refused { reason, .. } => refused(message, &reason),
-            Error::Denied { .. } if message.contains("your certificate") => Failure::new(message).next(
+            Error::Refused { reason, message, .. } if reason == "unapproved" => refusal_failure(message, &reason),
+            Error::Refused { reason, .. } => refusal_failure(message, &reason),
+            Error::Denied { .. } if message.contains("your certificate") => Failure::new(message).with_next_step(
                 "get another one from an authority that the nodes trust, or correct the clock that is wrong; `claviger \
                  cert show FILE` shows what this one says",
             ),
-            Error::Denied { .. } if message.contains("has denied the certificate") => Failure::new(message).next(
+            Error::Denied { .. } if message.contains("has denied the certificate") => Failure::new(message).with_next_step(
                 "get a certificate with a new key; if this one was denied by mistake, an administrator runs `claviger \
                  role allow KEY_HASH`",
             ),
             Error::Denied { .. } if message.contains("an administrator cannot use keys") => Failure::new(message)
-                .next("use the certificate of a program that has this right: --tls-cert FILE --tls-key FILE"),
+                .with_next_step("use the certificate of a program that has this right: --tls-cert FILE --tls-key FILE"),
             Error::Denied { .. } if message.contains("[founders]") => {
-                Failure::new(message).next("use the certificate of such an identity: --tls-cert FILE --tls-key FILE")
+                Failure::new(message).with_next_step("use the certificate of such an identity: --tls-cert FILE --tls-key FILE")
             }
             Error::Denied { .. } => Failure::new(message)
-                .next("ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours"),
-            Error::Unavailable { why, tried, .. } => Failure { passes: true, ..unavailable(message, why, &tried) },
-            Error::Broken { .. } => Failure::new(message).next("an operator should read the node's log"),
+                .with_next_step("ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours"),
+            Error::Unavailable { why, tried, .. } => Failure { is_transient: true, ..unavailable_failure(message, why, &tried) },
+            Error::Broken { .. } => Failure::new(message).with_next_step("an operator should read the node's log"),
             Error::Config(cause) => cause.into(),
         };
-        failure.because(&reason)
+        failure.with_reason(&reason)
     }
 }
 
-fn reason(error: &Error) -> &str {
+fn reason_code(error: &Error) -> &str {
     match error {
         Error::Refused { reason, .. } if reason.is_empty() => "failed",
         Error::Refused { reason, .. } => reason,
@@ -161,7 +164,7 @@ impl From<StreamError> for Failure {
     }
 }
 
-fn refused(message: String, reason: &str) -> Failure {
+fn refusal_failure(message: String, reason: &str) -> Failure {
     let next = match reason {
         "not_found" if message.contains("there is no key") => "`claviger key list` shows the keys that you may use",
         "disabled" if message.contains("this version") => {
@@ -206,19 +209,19 @@ fn refused(message: String, reason: &str) -> Failure {
         }
         _ => return Failure::new(message),
     };
-    Failure::new(message).next(next)
+    Failure::new(message).with_next_step(next)
 }
 
 /// Advice for a node without a cluster. It lists all choices, because only the operator knows which one is right. After
 /// the wrong one, this host cannot be used for a restore.
-const NO_CLUSTER: &str = "for a new cluster: `claviger operator init`; to restore a snapshot: `claviger operator snapshot restore FILE`; to add the node \
+const NO_CLUSTER_HINT: &str = "for a new cluster: `claviger operator init`; to restore a snapshot: `claviger operator snapshot restore FILE`; to add the node \
                           to a cluster: start it with --join TICKET";
-const UNREACHABLE: &str =
+const UNREACHABLE_HINT: &str =
     "check --addr and that the nodes run; if they do, they may refuse your certificate: `claviger cert show FILE`";
-const OTHER_AUTHORITY: &str = "these nodes have certificates of another authority: --addr (CLAVIGER_ADDR) and --tls-ca \
+const OTHER_AUTHORITY_HINT: &str = "these nodes have certificates of another authority: --addr (CLAVIGER_ADDR) and --tls-ca \
                                (CLAVIGER_CA) must belong to the same cluster";
 
-fn unavailable(message: String, why: Why, tried: &[Tried]) -> Failure {
+fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
     let attempts = || {
         // An address can be tried several times: show each outcome once.
         let each: BTreeSet<String> = tried.iter().map(|t| format!("{} ({})", t.endpoint, t.outcome)).collect();
@@ -230,23 +233,26 @@ fn unavailable(message: String, why: Why, tried: &[Tried]) -> Failure {
             "other nodes may be open: `claviger operator status` shows all, and --addr takes several; custodians open a sealed \
              node with `claviger custodian offer SHARE_FILE --identity FILE`",
         ),
-        Why::NotFounded => Failure::sealed(message, NO_CLUSTER),
+        Why::NotFounded => Failure::sealed(message, NO_CLUSTER_HINT),
         Why::Unreachable => {
             let tried = attempts();
-            let how = if tried.contains("not from the configured CA") { OTHER_AUTHORITY } else { UNREACHABLE };
+            let how =
+                if tried.contains("not from the configured CA") { OTHER_AUTHORITY_HINT } else { UNREACHABLE_HINT };
             // rustls reports this for a certificate whose validity has not begun.
             let clock = match tried.contains("not valid yet") {
                 true => format!("correct this machine's clock if it is wrong: it says {}. Else ", clock::now()),
                 false => String::new(),
             };
             let tried = if tried.is_empty() { tried } else { format!("; tried {tried}") };
-            Failure::new(message).next(format!("{clock}{how}{tried}"))
+            Failure::new(message).with_next_step(format!("{clock}{how}{tried}"))
         }
-        Why::Leaving => Failure::new(message).next("name another node with --addr"),
-        Why::Unknown => Failure::new(message).next("check whether it was done before you repeat it"),
-        Why::NoQuorum => Failure::new(message).next("`claviger operator status` shows which nodes are missing"),
+        Why::Leaving => Failure::new(message).with_next_step("name another node with --addr"),
+        Why::Unknown => Failure::new(message).with_next_step("check whether it was done before you repeat it"),
+        Why::NoQuorum => {
+            Failure::new(message).with_next_step("`claviger operator status` shows which nodes are missing")
+        }
         Why::Overloaded | Why::Deadline | Why::Other => {
-            Failure::new(message).next("try again, or give it longer with --deadline-ms")
+            Failure::new(message).with_next_step("try again, or give it longer with --deadline-ms")
         }
     }
 }

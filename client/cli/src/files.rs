@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Readers {
+pub enum ReadableBy {
     /// Mode 0600.
     Owner,
     /// As the umask permits.
@@ -18,13 +18,13 @@ pub enum Readers {
 }
 
 /// A failure that names the file.
-pub fn at(path: &Path, cause: impl std::fmt::Display) -> Failure {
+pub fn file_error(path: &Path, cause: impl std::fmt::Display) -> Failure {
     Failure::new(format!("{}: {cause}", path.display()))
 }
 
 /// Where something is to be saved.
 #[derive(Args)]
-pub struct Target {
+pub struct OutputFileArgs {
     /// The file to write.
     #[arg(long, value_name = "FILE")]
     pub out: PathBuf,
@@ -33,9 +33,9 @@ pub struct Target {
     pub force: bool,
 }
 
-impl Target {
+impl OutputFileArgs {
     /// Fails if the file exists, unless it may be replaced.
-    pub fn is_free(&self) -> Result<(), Failure> {
+    pub fn check_writable(&self) -> Result<(), Failure> {
         refuse_existing(&[&self.out], self.force)
     }
 }
@@ -44,76 +44,85 @@ impl Target {
 pub fn refuse_existing(paths: &[&Path], force: bool) -> Result<(), Failure> {
     match paths.iter().find(|path| !force && path.symlink_metadata().is_ok()) {
         None => Ok(()),
-        Some(path) => Err(at(path, "exists already").next("choose another place, or replace it with --force")),
+        Some(path) => {
+            Err(file_error(path, "exists already").with_next_step("choose another place, or replace it with --force"))
+        }
     }
 }
 
 /// Makes a folder with mode 0700, and its parents. An existing folder keeps its mode.
-pub fn folder(path: &Path) -> Result<(), Failure> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|e| at(path, e))
+pub fn create_private_dir(path: &Path) -> Result<(), Failure> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|e| file_error(path, e))
 }
 
 /// Writes a file whole or not at all: writes a temporary file beside it, syncs it and renames it. Replaces an existing file.
-pub fn replace(path: &Path, bytes: &[u8], readers: Readers) -> Result<(), Failure> {
-    let (mut file, part) = Part::create(path, readers)?;
-    file.write_all(bytes).map_err(|e| at(path, e))?;
-    part.finish(&file)
+pub fn write_atomically(path: &Path, bytes: &[u8], readers: ReadableBy) -> Result<(), Failure> {
+    let (mut file, temp_file) = TempFile::create(path, readers)?;
+    file.write_all(bytes).map_err(|e| file_error(path, e))?;
+    temp_file.persist(&file)
 }
 
 /// Like [`replace`] for a file that exists, which keeps its owner and its mode: the program that reads it still can.
-pub fn rewrite(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    let old = fs::metadata(path).map_err(|e| at(path, e))?;
-    let (mut file, part) = Part::create(path, Readers::Owner)?;
-    fchown(&file, Some(old.uid()), Some(old.gid())).map_err(|e| at(path, format!("cannot keep its owner: {e}")))?;
-    file.set_permissions(old.permissions()).and_then(|()| file.write_all(bytes)).map_err(|e| at(path, e))?;
-    part.finish(&file)
+pub fn rewrite_keeping_permissions(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+    let old = fs::metadata(path).map_err(|e| file_error(path, e))?;
+    let (mut file, temp_file) = TempFile::create(path, ReadableBy::Owner)?;
+    fchown(&file, Some(old.uid()), Some(old.gid()))
+        .map_err(|e| file_error(path, format!("cannot keep its owner: {e}")))?;
+    file.set_permissions(old.permissions()).and_then(|()| file.write_all(bytes)).map_err(|e| file_error(path, e))?;
+    temp_file.persist(&file)
 }
 
 /// A temporary file beside its final path. It is deleted if it is dropped before [`Part::finish`].
-pub struct Part {
+pub struct TempFile {
     path: PathBuf,
-    beside: Option<PathBuf>,
+    temp_path: Option<PathBuf>,
 }
 
-impl Part {
+impl TempFile {
     /// Makes an empty temporary file beside `path`.
-    pub fn create(path: &Path, readers: Readers) -> Result<(File, Part), Failure> {
-        let path = place(path)?;
-        let beside = beside(&path)?;
-        let mode = if readers == Readers::Owner { 0o600 } else { 0o666 };
-        let file =
-            OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside).map_err(|e| at(&path, e))?;
-        Ok((file, Part { path, beside: Some(beside) }))
+    pub fn create(path: &Path, readers: ReadableBy) -> Result<(File, TempFile), Failure> {
+        let path = resolve_output_path(path)?;
+        let temp_path = temp_path_beside(&path)?;
+        let mode = if readers == ReadableBy::Owner { 0o600 } else { 0o666 };
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&temp_path)
+            .map_err(|e| file_error(&path, e))?;
+        Ok((file, TempFile { path, temp_path: Some(temp_path) }))
     }
 
     /// Syncs the file and its folder, so that it survives a power cut at its final path.
-    pub fn finish(mut self, file: &File) -> Result<(), Failure> {
-        let Some(beside) = &self.beside else { return Ok(()) };
-        let put = file.sync_all().and_then(|()| fs::rename(beside, &self.path)).and_then(|()| sync_folder(&self.path));
-        put.map_err(|e| at(&self.path, e))?;
-        self.beside = None;
+    pub fn persist(mut self, file: &File) -> Result<(), Failure> {
+        let Some(temp_path) = &self.temp_path else { return Ok(()) };
+        let put =
+            file.sync_all().and_then(|()| fs::rename(temp_path, &self.path)).and_then(|()| sync_folder(&self.path));
+        put.map_err(|e| file_error(&self.path, e))?;
+        self.temp_path = None;
         Ok(())
     }
 }
 
-impl Drop for Part {
+impl Drop for TempFile {
     fn drop(&mut self) {
-        if let Some(beside) = &self.beside {
-            let _ = fs::remove_file(beside); // the caller reports the error that led here
+        if let Some(temp_path) = &self.temp_path {
+            let _ = fs::remove_file(temp_path); // the caller reports the error that led here
         }
     }
 }
 
 /// The path that is really written: links are followed. Fails for a device, a pipe or a folder, which a file would replace.
-fn place(path: &Path) -> Result<PathBuf, Failure> {
+fn resolve_output_path(path: &Path) -> Result<PathBuf, Failure> {
     match fs::metadata(path) {
-        Ok(there) if there.is_file() => path.canonicalize().map_err(|e| at(path, e)),
-        Ok(_) => Err(at(path, "exists but is not a regular file").next("write to standard output, and redirect that")),
+        Ok(metadata) if metadata.is_file() => path.canonicalize().map_err(|e| file_error(path, e)),
+        Ok(_) => Err(file_error(path, "exists but is not a regular file")
+            .with_next_step("write to standard output, and redirect that")),
         Err(e) if e.kind() == ErrorKind::NotFound => match fs::read_link(path) {
-            Ok(target) => place(&path.parent().unwrap_or(Path::new("")).join(target)),
+            Ok(target) => resolve_output_path(&path.parent().unwrap_or(Path::new("")).join(target)),
             Err(_) => Ok(path.to_owned()),
         },
-        Err(e) => Err(at(path, e)),
+        Err(e) => Err(file_error(path, e)),
     }
 }
 
@@ -122,25 +131,25 @@ fn sync_folder(path: &Path) -> std::io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-fn beside(path: &Path) -> Result<PathBuf, Failure> {
-    let name = path.file_name().ok_or_else(|| at(path, "is not a file name"))?;
+fn temp_path_beside(path: &Path) -> Result<PathBuf, Failure> {
+    let name = path.file_name().ok_or_else(|| file_error(path, "is not a file name"))?;
     let mut hidden = std::ffi::OsString::from(".");
     hidden.push(name);
     // Not the process's number: in containers every process may have the same one.
-    hidden.push(format!(".{}.part", hex::encode(crate::random::fresh::<8>().spend())));
+    hidden.push(format!(".{}.part", hex::encode(crate::random::fresh_bytes::<8>().into_bytes())));
     Ok(path.with_file_name(hidden))
 }
 
 pub fn read(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let file = File::open(path).map_err(|e| at(path, e))?;
-    bounded(file, bytes_max)
-        .map_err(|e| at(path, e))?
-        .ok_or_else(|| at(path, format!("is longer than {bytes_max} bytes")))
+    let file = File::open(path).map_err(|e| file_error(path, e))?;
+    read_bounded(file, bytes_max)
+        .map_err(|e| file_error(path, e))?
+        .ok_or_else(|| file_error(path, format!("is longer than {bytes_max} bytes")))
 }
 
 /// Reads to the end; None if that is more than `bytes_max` bytes. The buffer never moves, so no copy of a secret is
 /// left in memory.
-pub fn bounded(mut from: impl Read, bytes_max: usize) -> std::io::Result<Option<Zeroizing<Vec<u8>>>> {
+pub fn read_bounded(mut from: impl Read, bytes_max: usize) -> std::io::Result<Option<Zeroizing<Vec<u8>>>> {
     let mut buffer = Zeroizing::new(vec![0; bytes_max + 1]);
     let mut filled = 0;
     while filled < buffer.len() {
@@ -155,16 +164,16 @@ pub fn bounded(mut from: impl Read, bytes_max: usize) -> std::io::Result<Option<
     Ok((filled <= bytes_max).then_some(buffer))
 }
 
-pub fn text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
+pub fn read_text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
     let mut bytes = read(path, bytes_max)?;
     let text = String::from_utf8(std::mem::take(&mut *bytes))
-        .map_err(|_| at(path, "is not text").next("if it is UTF-16, save it as UTF-8"))?;
+        .map_err(|_| file_error(path, "is not text").with_next_step("if it is UTF-16, save it as UTF-8"))?;
     Ok(Zeroizing::new(text))
 }
 
 /// Normalizes a text whose line ends, byte order mark or trailing whitespace a QR code reader or a mail program has
 /// changed.
-pub fn tidied(text: &str) -> Zeroizing<String> {
+pub fn normalize_text(text: &str) -> Zeroizing<String> {
     // The buffer never moves, so no copy of a secret is left in memory.
     let mut tidy = Zeroizing::new(String::with_capacity(text.len() + 1));
     for line in text.trim_start_matches('\u{feff}').trim_end().lines() {
@@ -175,25 +184,26 @@ pub fn tidied(text: &str) -> Zeroizing<String> {
 }
 
 /// Renames a file so that another one can take its place. Returns the new path; None if there is no file.
-pub fn put_aside(path: &Path) -> Result<Option<PathBuf>, Failure> {
+pub fn rename_to_backup(path: &Path) -> Result<Option<PathBuf>, Failure> {
     // If the path is a link, the new file replaces the file behind it: so that one is renamed.
-    let path = &place(path)?;
+    let path = &resolve_output_path(path)?;
     if path.symlink_metadata().is_err() {
         return Ok(None);
     }
     let kept = (1..).map(|n| PathBuf::from(format!("{}.old-{n}", path.display())));
     let kept = kept.into_iter().find(|kept| kept.symlink_metadata().is_err());
-    let kept = kept.ok_or_else(|| at(path, "cannot be renamed"))?;
-    fs::rename(path, &kept).map_err(|e| at(path, e))?;
+    let kept = kept.ok_or_else(|| file_error(path, "cannot be renamed"))?;
+    fs::rename(path, &kept).map_err(|e| file_error(path, e))?;
     Ok(Some(kept))
 }
 
 /// Reads a private file. Fails if other users can read it.
-pub fn private_text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
-    if is_too_open(path, &fs::metadata(path).map_err(|e| at(path, e))?) {
-        return Err(at(path, "other users can read this private file").next(format!("chmod 600 {}", path.display())));
+pub fn read_private_text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
+    if is_too_open(path, &fs::metadata(path).map_err(|e| file_error(path, e))?) {
+        return Err(file_error(path, "other users can read this private file")
+            .with_next_step(format!("chmod 600 {}", path.display())));
     }
-    text(path, bytes_max)
+    read_text(path, bytes_max)
 }
 
 #[cfg(test)]
@@ -202,25 +212,25 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn links_are_followed_and_what_is_no_file_is_left_alone() {
+    fn write_atomically_follows_symlinks_and_refuses_special_files() {
         let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let path_to = |name: &str| folder.path().join(name);
         for (link, target) in [("one", "there"), ("two", "not-yet"), ("three", "two")] {
-            std::os::unix::fs::symlink(target, at(link)).unwrap();
+            std::os::unix::fs::symlink(target, path_to(link)).unwrap();
         }
-        replace(&at("there"), b"old", Readers::Anyone).unwrap();
+        write_atomically(&path_to("there"), b"old", ReadableBy::Anyone).unwrap();
         for (link, target) in [("one", "there"), ("two", "not-yet"), ("three", "not-yet")] {
-            replace(&at(link), link.as_bytes(), Readers::Anyone).unwrap();
-            assert!(at(link).symlink_metadata().unwrap().is_symlink(), "{link}");
-            assert_eq!(fs::read(at(target)).unwrap(), link.as_bytes());
+            write_atomically(&path_to(link), link.as_bytes(), ReadableBy::Anyone).unwrap();
+            assert!(path_to(link).symlink_metadata().unwrap().is_symlink(), "{link}");
+            assert_eq!(fs::read(path_to(target)).unwrap(), link.as_bytes());
         }
-        std::os::unix::fs::symlink("loop", at("loop")).unwrap();
-        let socket = std::os::unix::net::UnixListener::bind(at("socket")).unwrap();
+        std::os::unix::fs::symlink("loop", path_to("loop")).unwrap();
+        let socket = std::os::unix::net::UnixListener::bind(path_to("socket")).unwrap();
         for name in ["loop", "socket", "."] {
-            assert!(replace(&at(name), b"x", Readers::Owner).is_err(), "{name}");
+            assert!(write_atomically(&path_to(name), b"x", ReadableBy::Owner).is_err(), "{name}");
         }
         assert!(
-            replace(Path::new("/dev/null"), b"x", Readers::Owner)
+            write_atomically(Path::new("/dev/null"), b"x", ReadableBy::Owner)
                 .unwrap_err()
                 .message
                 .contains("is not a regular file")
@@ -230,17 +240,17 @@ mod tests {
     }
 
     #[test]
-    fn a_private_file_is_its_owners_alone_and_whole() {
+    fn private_file_is_written_whole_and_readable_only_by_its_owner() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");
-        replace(&path, b"one", Readers::Owner).unwrap();
+        write_atomically(&path, b"one", ReadableBy::Owner).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(refuse_existing(&[&path], false).unwrap_err().next.unwrap().contains("--force"));
-        replace(&path, b"two", Readers::Owner).unwrap();
-        assert_eq!(private_text(&path, 3).unwrap().as_str(), "two");
+        write_atomically(&path, b"two", ReadableBy::Owner).unwrap();
+        assert_eq!(read_private_text(&path, 3).unwrap().as_str(), "two");
         assert!(read(&path, 2).is_err());
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(private_text(&path, 3).unwrap_err().next.unwrap().contains("chmod 600"));
+        assert!(read_private_text(&path, 3).unwrap_err().next.unwrap().contains("chmod 600"));
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing is left beside it");
     }
 }

@@ -48,11 +48,11 @@ pub fn table<C: Render>(caption: &str, head: &[&str], rows: &[Vec<C>]) -> Markup
 }
 
 /// Names and their values. Leaves out empty values.
-pub fn facts(facts: &[(&str, String)]) -> Markup {
+pub fn definition_list(facts: &[(&str, String)]) -> Markup {
     html! { dl { @for (name, value) in facts.iter().filter(|(_, value)| !value.is_empty()) { dt { (name) } dd { (value) } } } }
 }
 
 /// A line for a shell. One click selects all of it.
-pub fn command(line: &str) -> Markup {
+pub fn shell_command(line: &str) -> Markup {
     html! { code.command { (line) } }
 }

@@ -1,11 +1,11 @@
 //! `claviger inspect`: shows what ciphertexts contain in clear.
 
-use crate::ciphertext::recognize;
+use crate::ciphertext::check_is_ciphertext;
 use crate::crypt::CIPHERTEXT_BYTES_MAX;
-use crate::display::counted;
+use crate::display::pluralize;
 use crate::failure::{EXIT_FAILED, Failure};
-use crate::output::{Report, table, warn};
-use crate::stream::Source;
+use crate::output::{CommandReport, format_table, warn};
+use crate::stream::InputSource;
 use clap::Args;
 use claviger_core::ciphertext::{
     Ciphertext, CiphertextHeader, OVERHEAD_BYTES, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader, Suite,
@@ -25,7 +25,7 @@ Examples:
 
 /// Which ciphertexts.
 #[derive(Args)]
-pub struct Inspect {
+pub struct InspectArgs {
     /// The ciphertexts are Base64 text.
     #[arg(long)]
     base64: bool,
@@ -35,21 +35,21 @@ pub struct Inspect {
 }
 
 /// The clear part of a ciphertext.
-struct Facts {
+struct CiphertextInfo {
     suite: Suite,
     header: CiphertextHeader,
     plaintext_bytes: u64,
 }
 
 /// Inspects every file, also after one that cannot be read.
-pub async fn run(ask: Inspect) -> Result<Report, Failure> {
+pub async fn run(args: InspectArgs) -> Result<CommandReport, Failure> {
     let (mut rows, mut all, mut exit) = (Vec::new(), Vec::new(), 0);
-    for file in &ask.files {
+    for file in &args.files {
         let name = file.display().to_string();
-        match look(file, ask.base64).await {
-            Ok(facts) => {
-                all.push(facts.json(&name));
-                rows.push(facts.row(name));
+        match inspect_file(file, args.base64).await {
+            Ok(info) => {
+                all.push(info.to_json(&name));
+                rows.push(info.to_row(name));
             }
             Err(failure) => {
                 exit = EXIT_FAILED;
@@ -59,49 +59,54 @@ pub async fn run(ask: Inspect) -> Result<Report, Failure> {
             }
         }
     }
-    let text = if rows.is_empty() { String::new() } else { table(&["file", "key id", "version", "plaintext"], &rows) };
-    Ok(Report { exit, ..Report::new(json!({ "ciphertexts": all }), text) })
+    let text =
+        if rows.is_empty() { String::new() } else { format_table(&["file", "key id", "version", "plaintext"], &rows) };
+    Ok(CommandReport { exit, ..CommandReport::new(json!({ "ciphertexts": all }), text) })
 }
 
-async fn look(file: &std::path::Path, base64: bool) -> Result<Facts, Failure> {
-    let mut source = Source::open(Some(file))?;
+async fn inspect_file(file: &std::path::Path, base64: bool) -> Result<CiphertextInfo, Failure> {
+    let mut source = InputSource::open(Some(file))?;
     if base64 {
-        source = source.decoded();
+        source = source.decode_base64();
     }
-    let head = source.head(CIPHERTEXT_BYTES_MAX + 1).await?;
-    recognize(&source.name, &head)?;
+    let head = source.read_head(CIPHERTEXT_BYTES_MAX + 1).await?;
+    check_is_ciphertext(&source.name, &head)?;
     let bad = |what: &str| Failure::new(format!("{}: {what}", source.name));
     let unknown = |_| bad("was made by a newer release, or is damaged");
-    if Suite::of(&head) != Some(Suite::Stream) {
+    if Suite::detect(&head) != Some(Suite::Stream) {
         if head.len() > CIPHERTEXT_BYTES_MAX {
             return Err(bad("is too long for its kind of ciphertext: other data follows it"));
         }
         let header = *Ciphertext::parse(&head).map_err(unknown)?.header();
-        return Ok(Facts { suite: Suite::Message, header, plaintext_bytes: (head.len() - OVERHEAD_BYTES) as u64 });
+        return Ok(CiphertextInfo {
+            suite: Suite::Message,
+            header,
+            plaintext_bytes: (head.len() - OVERHEAD_BYTES) as u64,
+        });
     }
     let header = *StreamHeader::parse(&head[..STREAM_HEADER_BYTES]).map_err(unknown)?.header();
     let name = source.name.clone();
-    let chunks_bytes = source.length(head.len()).await? - STREAM_HEADER_BYTES as u64;
-    let plaintext_bytes = in_chunks(chunks_bytes);
-    let cut = || Failure::new(format!("{name}: is cut off")).next("copy the whole file again");
-    Ok(Facts { suite: Suite::Stream, header, plaintext_bytes: plaintext_bytes.ok_or_else(cut)? })
+    let chunks_bytes = source.total_length(head.len()).await? - STREAM_HEADER_BYTES as u64;
+    let plaintext_bytes = plaintext_len_of_chunks(chunks_bytes);
+    let cut = || Failure::new(format!("{name}: is cut off")).with_next_step("copy the whole file again");
+    Ok(CiphertextInfo { suite: Suite::Stream, header, plaintext_bytes: plaintext_bytes.ok_or_else(cut)? })
 }
 
 /// Length of the plaintext in this many bytes of encrypted chunks; None if the last chunk is incomplete.
-fn in_chunks(bytes: u64) -> Option<u64> {
+fn plaintext_len_of_chunks(bytes: u64) -> Option<u64> {
     let tag = TAG_BYTES as u64;
     let (count, last) = (bytes.div_ceil(SEALED_CHUNK_BYTES as u64), bytes % SEALED_CHUNK_BYTES as u64);
     let whole = last == 0 || last > tag || bytes == tag;
     bytes.checked_sub(count * tag).filter(|_| whole && count > 0)
 }
 
-impl Facts {
-    fn row(&self, name: String) -> Vec<String> {
+impl CiphertextInfo {
+    fn to_row(&self, name: String) -> Vec<String> {
         let CiphertextHeader { key, version, .. } = self.header;
-        vec![name, key.to_string(), version.to_string(), counted(self.plaintext_bytes, "byte")]
+        vec![name, key.to_string(), version.to_string(), pluralize(self.plaintext_bytes, "byte")]
     }
 
-    fn json(&self, name: &str) -> Value {
+    fn to_json(&self, name: &str) -> Value {
         let CiphertextHeader { key, version, .. } = self.header;
         let kind = if self.suite == Suite::Stream { "stream" } else { "message" };
         json!({ "file": name, "kind": kind, "key_id": key.to_string(), "version": version, "plaintext_bytes": self.plaintext_bytes })
@@ -113,10 +118,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_length_of_a_stream_is_that_of_its_chunks_without_their_tags() {
+    fn stream_plaintext_length_excludes_chunk_tags() {
         let chunk = SEALED_CHUNK_BYTES as u64;
-        let told = [16, 17, chunk, chunk + 17, 2 * chunk].map(in_chunks);
-        assert_eq!(told, [Some(0), Some(1), Some(65_536), Some(65_537), Some(131_072)]);
-        assert_eq!([0, 15, chunk + 1, chunk + 16].map(in_chunks), [None; 4], "cut off");
+        let lengths = [16, 17, chunk, chunk + 17, 2 * chunk].map(plaintext_len_of_chunks);
+        assert_eq!(lengths, [Some(0), Some(1), Some(65_536), Some(65_537), Some(131_072)]);
+        assert_eq!([0, 15, chunk + 1, chunk + 16].map(plaintext_len_of_chunks), [None; 4], "cut off");
     }
 }

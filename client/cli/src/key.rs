@@ -2,8 +2,8 @@
 
 mod algorithm;
 mod der;
-mod files;
 mod jwk;
+mod key_file;
 mod openssh;
 mod public;
 mod rotation;
@@ -11,15 +11,15 @@ mod secret_file;
 mod transfer;
 mod versions;
 
-pub use files::read_public_key;
+pub use key_file::read_public_key;
 
-use crate::display::{KEY_HEAD, key_json, key_row};
+use crate::display::{KEY_COLUMNS, key_json, key_row};
 use crate::failure::Failure;
-use crate::new_tenant;
-use crate::output::{Report, table, warn};
+use crate::output::{CommandReport, format_table, warn};
 use crate::period;
-use crate::settings::Settings;
-use algorithm::algorithms;
+use crate::settings::CliSettings;
+use crate::tenant_typo;
+use algorithm::algorithm_parser;
 use clap::{ArgGroup, Args, Subcommand};
 use claviger_client::{Client, Error, v1};
 use claviger_core::algorithm::{Algorithm, Family};
@@ -63,51 +63,51 @@ const PAGE_SIZE: u32 = 256;
 
 /// What to do with keys.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum KeyVerb {
     /// Create a key with its first version.
     #[command(after_help = CREATE_EXAMPLES)]
-    Create(Create),
+    Create(KeyCreateArgs),
     /// Show a key and its versions, without secret material.
     #[command(after_help = GET_EXAMPLES)]
-    Get(Named),
+    Get(KeyNameArgs),
     /// List the keys of a tenant that you may see.
     #[command(after_help = LIST_EXAMPLES)]
-    List(List),
+    List(KeyListArgs),
     /// Change labels, rotation, protection, or the lowest version that still decrypts.
     #[command(after_help = UPDATE_EXAMPLES)]
-    Update(Update),
+    Update(KeyUpdateArgs),
     /// Add a version and encrypt with it from now on.
     #[command(after_help = rotation::ROTATE_EXAMPLES)]
-    Rotate(Named),
+    Rotate(KeyNameArgs),
     /// Give a signing key a next version, to publish before it signs.
     #[command(after_help = rotation::PREPARE_EXAMPLES)]
-    Prepare(Named),
+    Prepare(KeyNameArgs),
     /// Enable a disabled key, or one version.
     #[command(after_help = ENABLE_EXAMPLES)]
-    Enable(versions::Switch),
+    Enable(versions::KeyOrVersionArgs),
     /// Disable a key, or one version, on every node.
     #[command(after_help = DISABLE_EXAMPLES)]
-    Disable(versions::Switch),
+    Disable(versions::KeyOrVersionArgs),
     /// Stop versions now, and delete their material after a waiting period.
     #[command(after_help = versions::DESTROY_EXAMPLES)]
-    Destroy(versions::Destroy),
+    Destroy(versions::KeyDestroyArgs),
     /// Take a scheduled destruction back.
     #[command(after_help = versions::RESTORE_EXAMPLES)]
-    Restore(versions::Chosen),
+    Restore(versions::VersionSelectionArgs),
     /// Print the public key.
     #[command(after_help = public::EXAMPLES)]
-    Public(public::Public),
+    Public(public::PublicKeyArgs),
     /// Bring in a key that was made elsewhere.
     #[command(after_help = transfer::IMPORT_EXAMPLES)]
-    Import(transfer::Import),
+    Import(transfer::KeyImportArgs),
     /// Write a version of an exportable key to a file, wrapped for an RSA public key.
     #[command(after_help = transfer::EXPORT_EXAMPLES)]
-    Export(transfer::Export),
+    Export(transfer::KeyExportArgs),
 }
 
 /// One key.
 #[derive(Args)]
-pub struct Named {
+pub struct KeyNameArgs {
     /// The key: `invoices`, or tenants/acme/keys/invoices.
     #[arg(value_name = "KEY")]
     name: String,
@@ -115,15 +115,15 @@ pub struct Named {
 
 /// A new key.
 #[derive(Args)]
-pub struct Create {
+pub struct KeyCreateArgs {
     /// The key: `invoices`, or tenants/acme/keys/invoices.
     #[arg(value_name = "KEY")]
     name: String,
     /// A label; may be repeated, 32 at most.
-    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_pair)]
     labels: Vec<(String, String)>,
     /// What the key does, and how.
-    #[arg(long, short, value_name = "ALGORITHM", default_value = "aes_256_gcm", ignore_case = true, value_parser = algorithms())]
+    #[arg(long, short, value_name = "ALGORITHM", default_value = "aes_256_gcm", ignore_case = true, value_parser = algorithm_parser())]
     algorithm: Algorithm,
     /// Add a version this often, or `never`; only for AES keys; for signing keys see `key prepare` [default: as the tenant says].
     #[arg(long, value_name = "DAYS", value_parser = period::parse_or_never)]
@@ -141,7 +141,7 @@ pub struct Create {
 
 /// Which keys.
 #[derive(Args)]
-pub struct List {
+pub struct KeyListArgs {
     /// The tenant [default: that of the configuration file, else `default`].
     #[arg(long, value_name = "TENANT")]
     tenant: Option<String>,
@@ -150,12 +150,12 @@ pub struct List {
 /// What to change.
 #[derive(Args)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true).args(["labels", "no_labels", "min_decrypt_version", "rotate_every", "protected"])))]
-pub struct Update {
+pub struct KeyUpdateArgs {
     /// The key: `invoices`, or tenants/acme/keys/invoices.
     #[arg(value_name = "KEY")]
     name: String,
     /// A label; may be repeated. These labels replace all existing ones.
-    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_pair)]
     labels: Vec<(String, String)>,
     /// Remove all labels.
     #[arg(long, conflicts_with = "labels")]
@@ -175,13 +175,13 @@ pub struct Update {
 }
 
 /// Reads `name=value`.
-pub fn pair(text: &str) -> Result<(String, String), String> {
+pub fn parse_pair(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("wanted NAME=VALUE")?;
     if name.is_empty() { Err("the name is empty".into()) } else { Ok((name.into(), value.into())) }
 }
 
 /// Collects the pairs in a map. Fails if a name appears twice: one value would be lost.
-fn unique(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>, Failure> {
+fn collect_unique_labels(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>, Failure> {
     let mut map = BTreeMap::new();
     for (name, value) in pairs {
         if map.insert(name, value).is_some() {
@@ -192,110 +192,113 @@ fn unique(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>, Fail
 }
 
 /// True only if the cluster says that the key does not exist. Other refusals do not count: not every caller may ask.
-pub async fn is_missing(client: &Client, name: &str) -> bool {
+pub async fn is_key_missing(client: &Client, name: &str) -> bool {
     matches!(client.get_key(name).await, Err(Error::Refused { reason, .. }) if reason == "not_found")
 }
 
-pub async fn algorithm_of(client: &Client, name: &str) -> Result<Algorithm, Failure> {
+pub async fn fetch_algorithm(client: &Client, name: &str) -> Result<Algorithm, Failure> {
     let number = client.get_key(name).await?.key.unwrap_or_default().algorithm;
     Algorithm::from_number(number)
         .ok_or_else(|| Failure::new("this release of claviger does not know the key's algorithm"))
 }
 
-pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
+pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     match verb {
-        Verb::Create(ask) => create(ask, settings).await,
-        Verb::Get(ask) => {
-            let answer = settings.client()?.get_key(&full(&ask, settings)?).await?;
-            versions::detailed(answer.key, answer.revision)
+        KeyVerb::Create(args) => create(args, settings).await,
+        KeyVerb::Get(args) => {
+            let answer = settings.client()?.get_key(&full_key_name(&args, settings)?).await?;
+            versions::detailed_key_report(answer.key, answer.revision)
         }
-        Verb::List(ask) => list(ask, settings).await,
-        Verb::Update(ask) => update(ask, settings).await,
-        Verb::Rotate(ask) => rotation::rotate(&ask, settings).await,
-        Verb::Prepare(ask) => rotation::prepare(&ask, settings).await,
-        Verb::Enable(ask) => versions::enable(ask, settings).await,
-        Verb::Disable(ask) => versions::disable(ask, settings).await,
-        Verb::Destroy(ask) => versions::destroy(ask, settings).await,
-        Verb::Restore(ask) => versions::restore(ask, settings).await,
-        Verb::Public(ask) => public::run(ask, settings).await,
-        Verb::Import(ask) => transfer::import(ask, settings).await,
-        Verb::Export(ask) => transfer::export(ask, settings).await,
+        KeyVerb::List(args) => list(args, settings).await,
+        KeyVerb::Update(args) => update(args, settings).await,
+        KeyVerb::Rotate(args) => rotation::rotate(&args, settings).await,
+        KeyVerb::Prepare(args) => rotation::prepare(&args, settings).await,
+        KeyVerb::Enable(args) => versions::enable(args, settings).await,
+        KeyVerb::Disable(args) => versions::disable(args, settings).await,
+        KeyVerb::Destroy(args) => versions::destroy(args, settings).await,
+        KeyVerb::Restore(args) => versions::restore(args, settings).await,
+        KeyVerb::Public(args) => public::run(args, settings).await,
+        KeyVerb::Import(args) => transfer::import(args, settings).await,
+        KeyVerb::Export(args) => transfer::export(args, settings).await,
     }
 }
 
-fn full(ask: &Named, settings: &Settings) -> Result<String, Failure> {
-    Ok(settings.key_name(&ask.name)?.to_string())
+fn full_key_name(args: &KeyNameArgs, settings: &CliSettings) -> Result<String, Failure> {
+    Ok(settings.key_name(&args.name)?.to_string())
 }
 
-fn shown(key: Option<v1::Key>, revision: u64) -> Result<Report, Failure> {
+fn key_report(key: Option<v1::Key>, revision: u64) -> Result<CommandReport, Failure> {
     let key = key.ok_or_else(|| Failure::new("the answer holds no key"))?;
-    Ok(Report::new(json!({ "key": key_json(&key), "revision": revision }), table(&KEY_HEAD, &[key_row(&key)])))
+    Ok(CommandReport::new(
+        json!({ "key": key_json(&key), "revision": revision }),
+        format_table(&KEY_COLUMNS, &[key_row(&key)]),
+    ))
 }
 
 /// A warning if the key will soon have as many versions as a key can have.
-fn fills_up(key: &v1::Key) -> Option<String> {
+fn version_limit_warning(key: &v1::Key) -> Option<String> {
     let (name, count) =
         (&key.name, key.versions.iter().filter(|version| version.state() != v1::KeyVersionState::Destroyed).count());
-    let told = || {
+    let warning = || {
         format!(
             "{name} has {count} of {VERSIONS_MAX} versions. At the limit it cannot be rotated: re-encrypt your data, and destroy old versions \
              (`claviger reencrypt --help`)"
         )
     };
-    (count >= VERSIONS_MANY).then(told)
+    (count >= VERSIONS_MANY).then(warning)
 }
 
-async fn create(ask: Create, settings: &Settings) -> Result<Report, Failure> {
-    let name = settings.key_name(&ask.name)?.to_string();
-    let labels = unique(ask.labels)?;
+async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let name = settings.key_name(&args.name)?.to_string();
+    let labels = collect_unique_labels(args.labels)?;
     let request = v1::CreateKeyRequest {
         name: name.clone(),
-        algorithm: ask.algorithm as i32,
+        algorithm: args.algorithm as i32,
         labels,
-        rotation_period: ask.rotate_every,
-        destroy_scheduled_duration: ask.destroy_after,
-        deletion_protected: ask.protected,
-        exportable: ask.exportable,
+        rotation_period: args.rotate_every,
+        destroy_scheduled_duration: args.destroy_after,
+        deletion_protected: args.protected,
+        exportable: args.exportable,
         ..Default::default()
     };
-    let takes_seconds = matches!(ask.algorithm.family(), Family::Rsa(..));
-    let client = if takes_seconds { settings.patient_client()? } else { settings.client()? };
+    let takes_seconds = matches!(args.algorithm.family(), Family::Rsa(..));
+    let client = if takes_seconds { settings.client_for_slow_calls()? } else { settings.client()? };
     let answer = client.create_key(request).await?;
-    new_tenant::warn_if_first_key(&client, &name).await;
-    check_policy_known(
+    tenant_typo::warn_if_first_key(&client, &name).await;
+    check_node_supports_policy(
         &answer.key,
-        ask.rotate_every.or(ask.destroy_after).is_some() || ask.protected || ask.exportable,
+        args.rotate_every.or(args.destroy_after).is_some() || args.protected || args.exportable,
     )?;
-    shown(answer.key, answer.revision)
+    key_report(answer.key, answer.revision)
 }
 
 /// Nodes of older releases ignore the fields of a policy, and show none in their answers.
-fn check_policy_known(key: &Option<v1::Key>, asked_for: bool) -> Result<(), Failure> {
-    if asked_for && key.as_ref().is_some_and(|key| key.destroy_scheduled_duration.is_none()) {
-        let why = "the key was saved without rotation, protection or export: the node's release does not know them";
-        return Err(Failure::new(why).next("install this release on every node"));
+fn check_node_supports_policy(key: &Option<v1::Key>, is_requested: bool) -> Result<(), Failure> {
+    if is_requested && key.as_ref().is_some_and(|key| key.destroy_scheduled_duration.is_none()) {
+        let message = "the key was saved without rotation, protection or export: the node's release does not know them";
+        return Err(Failure::new(message).with_next_step("install this release on every node"));
     }
     Ok(())
 }
 
-async fn update(ask: Update, settings: &Settings) -> Result<Report, Failure> {
-    let labels = (ask.no_labels || !ask.labels.is_empty()).then(|| unique(ask.labels)).transpose()?;
+async fn update(args: KeyUpdateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let labels = (args.no_labels || !args.labels.is_empty()).then(|| collect_unique_labels(args.labels)).transpose()?;
     let request = v1::UpdateKeyRequest {
-        name: settings.key_name(&ask.name)?.to_string(),
+        name: settings.key_name(&args.name)?.to_string(),
         labels: labels.map(|labels| v1::Labels { labels }),
-        min_decrypt_version: ask.min_decrypt_version,
-        rotation_period: ask.rotate_every,
-        deletion_protected: ask.protected,
-        expected_revision: ask.expected_revision,
+        min_decrypt_version: args.min_decrypt_version,
+        rotation_period: args.rotate_every,
+        deletion_protected: args.protected,
+        expected_revision: args.expected_revision,
         ..Default::default()
     };
     let answer = settings.client()?.update_key(request).await?;
-    check_policy_known(&answer.key, ask.rotate_every.is_some() || ask.protected.is_some())?;
-    shown(answer.key, answer.revision)
+    check_node_supports_policy(&answer.key, args.rotate_every.is_some() || args.protected.is_some())?;
+    key_report(answer.key, answer.revision)
 }
 
 /// All keys of a tenant that the caller may see, by name, and the revision of the last page.
-pub async fn all(client: &Client, tenant: &str) -> Result<(Vec<v1::Key>, u64), Failure> {
+pub async fn list_all_keys(client: &Client, tenant: &str) -> Result<(Vec<v1::Key>, u64), Failure> {
     let mut request =
         v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: PAGE_SIZE, ..Default::default() };
     let mut keys: Vec<v1::Key> = Vec::new();
@@ -310,18 +313,18 @@ pub async fn all(client: &Client, tenant: &str) -> Result<(Vec<v1::Key>, u64), F
     }
 }
 
-async fn list(ask: List, settings: &Settings) -> Result<Report, Failure> {
-    let tenant = match ask.tenant {
+async fn list(args: KeyListArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let tenant = match args.tenant {
         Some(text) => text.parse().map_err(|bad| Failure::new(format!("--tenant: {bad}")))?,
         None => settings.tenant()?,
     };
-    let (keys, revision) = all(&settings.client()?, tenant.as_str()).await?;
+    let (keys, revision) = list_all_keys(&settings.client()?, tenant.as_str()).await?;
     if keys.is_empty() && tenant.as_str() != "default" {
         warn(&format!("the tenant {tenant} has no keys that you may see; `claviger tenant list` shows the tenants"));
     }
     let rows: Vec<Vec<String>> = keys.iter().map(key_row).collect();
     let json = json!({ "keys": keys.iter().map(key_json).collect::<Vec<_>>(), "revision": revision });
-    Ok(Report::new(json, table(&KEY_HEAD, &rows)))
+    Ok(CommandReport::new(json, format_table(&KEY_COLUMNS, &rows)))
 }
 
 #[cfg(test)]
@@ -329,10 +332,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_fills_up_is_told_long_before() {
+    fn version_limit_warning_comes_well_before_the_limit() {
         let with = |count: usize| {
             let versions = vec![v1::KeyVersion::default(); count];
-            fills_up(&v1::Key { name: "tenants/a/keys/b".into(), versions, ..Default::default() })
+            version_limit_warning(&v1::Key { name: "tenants/a/keys/b".into(), versions, ..Default::default() })
         };
         assert_eq!(with(VERSIONS_MANY - 1), None);
         assert!(with(3_600).unwrap().starts_with("tenants/a/keys/b has 3600 of 4096 versions"));

@@ -3,7 +3,6 @@
 //! Exit codes: 0 success, 1 failure, 2 the cluster is sealed or not initialized, 3 a status in which no node can answer,
 //! 4 unusual use was found.
 
-mod about;
 mod approval;
 mod args;
 mod audit;
@@ -11,127 +10,130 @@ mod base64;
 mod cert;
 mod ciphertext;
 mod clock;
+mod cluster_proof;
 mod confirm;
 mod console;
 mod crypt;
 mod custodian;
-mod custody;
+mod custodian_file_format;
+mod custodian_files;
 mod datakey;
+mod dealt_shares;
 mod diagnose;
 mod display;
 mod failure;
 mod files;
 mod html;
 mod inspect;
+mod intended_operation;
 mod key;
-mod known_clusters;
-mod lines;
+mod key_slots;
 mod members;
-mod new_tenant;
 mod object;
-mod offer;
-mod offline;
+mod offer_share;
 mod openpgp;
 mod operator;
 mod output;
+mod paper_backup;
 mod period;
-mod proof;
-mod purpose;
+mod prove_share;
 mod random;
-mod recover;
+mod recovery;
 mod reencrypt;
-mod rehearse;
 mod report;
 mod reshare;
 mod role;
+mod rollback_check;
 mod security_key;
 mod settings;
-mod shares;
-mod sheet;
 mod sign;
-mod slots;
 mod snapshot;
+mod snapshot_decrypt;
 mod status;
 mod stream;
 mod tenant;
-mod text;
+mod tenant_typo;
+mod text_encoding;
 mod transcripts;
+mod version_and_completions;
 mod whoami;
 mod x509;
 
-use args::{Cli, Global, Verb};
+use args::{Cli, GlobalArgs, Verb};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, ValueEnum};
 use claviger_host::variables;
 use failure::Failure;
-use output::{Format, Out, Report};
-use settings::Settings;
+use output::{CommandReport, OutputFormat, Printer};
+use settings::CliSettings;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    match variables::without_empty(Cli::command()).try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches))
+    match variables::ignore_empty(Cli::command()).try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches))
     {
         Ok(cli) => run(cli),
-        Err(usage) => told(&clean(usage)),
+        Err(usage) => print_usage_error(&without_env_in_usage(usage)),
     }
 }
 
 /// Parses again without environment variables: clap's usage shows options that are set there as if they were required.
 /// Help texts are not changed, and name the variables.
-fn clean(usage: clap::Error) -> clap::Error {
+fn without_env_in_usage(usage: clap::Error) -> clap::Error {
     if !usage.use_stderr() || usage.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return usage;
     }
-    let again = variables::without(Cli::command(), &|_| true).try_get_matches().err();
+    let again = variables::ignore_matching(Cli::command(), &|_| true).try_get_matches().err();
     again.filter(|again| again.kind() == usage.kind()).unwrap_or(usage)
 }
 
 /// Usage errors exit with 1: clap's own 2 means "sealed" here.
-fn told(usage: &clap::Error) -> ExitCode {
-    let asked_for = matches!(usage.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
-    if !asked_for && format_without_clap() == Format::Json {
+fn print_usage_error(usage: &clap::Error) -> ExitCode {
+    let is_help_or_version = matches!(usage.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
+    if !is_help_or_version && format_without_clap() == OutputFormat::Json {
         let text = usage.to_string();
-        return Failure::new(text.trim_start_matches("error: ").trim_end()).because("usage").tell(Format::Json);
+        return Failure::new(text.trim_start_matches("error: ").trim_end())
+            .with_reason("usage")
+            .print(OutputFormat::Json);
     }
     let _ = usage.print(); // ignored: there is no other place to report it
-    if asked_for { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if is_help_or_version { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// The output format for a usage error. clap stops at the first error, which may come before `--output`.
-fn format_without_clap() -> Format {
+fn format_without_clap() -> OutputFormat {
     let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let value = |option: &str, variable: &str| {
-        let apart = words.iter().skip_while(|word| *word != option).nth(1).cloned();
+        let separate = words.iter().skip_while(|word| *word != option).nth(1).cloned();
         let joined = words.iter().find_map(|word| word.strip_prefix(option)?.strip_prefix('=').map(str::to_owned));
-        apart.or(joined).or_else(|| std::env::var(variable).ok().filter(|value| !value.is_empty()))
+        separate.or(joined).or_else(|| std::env::var(variable).ok().filter(|value| !value.is_empty()))
     };
-    let global = Global { config: value("--config", "CLAVIGER_CONFIG").map(Into::into), ..Global::default() };
+    let global = GlobalArgs { config: value("--config", "CLAVIGER_CONFIG").map(Into::into), ..GlobalArgs::default() };
     match value("--output", "CLAVIGER_OUTPUT") {
-        Some(word) => Format::from_str(&word, false).unwrap_or_default(),
-        None => Settings::gather(&global).map(|settings| settings.output).unwrap_or_default(),
+        Some(word) => OutputFormat::from_str(&word, false).unwrap_or_default(),
+        None => CliSettings::load(&global).map(|settings| settings.output).unwrap_or_default(),
     }
 }
 
 fn run(cli: Cli) -> ExitCode {
-    let settings = match Settings::gather(&cli.global) {
+    let settings = match CliSettings::load(&cli.global) {
         Ok(settings) => settings,
-        Err(failure) => return failure.because("config").tell(cli.global.output.unwrap_or_default()),
+        Err(failure) => return failure.with_reason("config").print(cli.global.output.unwrap_or_default()),
     };
-    if settings.output == Format::Csv && !cli.verb.has_csv() {
+    if settings.output == OutputFormat::Csv && !cli.verb.supports_csv() {
         let failure = Failure::new("only `claviger audit search` writes CSV");
-        return failure.next("use --output json or --output table").tell(settings.output);
+        return failure.with_next_step("use --output json or --output table").print(settings.output);
     }
-    let (out, purpose) = (Out::new(settings.output), purpose::of(&cli.verb));
-    let ended = dispatch(cli.verb, &settings, &out).and_then(|report| out.show(&report).map(|()| report.exit));
-    match (ended, purpose) {
+    let (out, purpose) = (Printer::new(settings.output), intended_operation::for_verb(&cli.verb));
+    let result = dispatch(cli.verb, &settings, &out).and_then(|report| out.print(&report).map(|()| report.exit));
+    match (result, purpose) {
         (Ok(exit), _) => ExitCode::from(exit),
-        (Err(failure), Some(purpose)) => failure.on_the_way_to(purpose).tell(settings.output),
-        (Err(failure), None) => failure.tell(settings.output),
+        (Err(failure), Some(purpose)) => failure.with_intended_operation(purpose).print(settings.output),
+        (Err(failure), None) => failure.print(settings.output),
     }
 }
 
 /// A current-thread runtime is enough: a command waits for the network most of the time.
-fn dispatch(verb: Verb, settings: &Settings, out: &Out) -> Result<Report, Failure> {
+fn dispatch(verb: Verb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let report = runtime.block_on(async {
         match verb {
@@ -142,24 +144,24 @@ fn dispatch(verb: Verb, settings: &Settings, out: &Out) -> Result<Report, Failur
             Verb::Encrypt(verb) => crypt::encrypt(verb, settings).await,
             Verb::Decrypt(verb) => crypt::decrypt(verb, settings).await,
             Verb::ReEncrypt(verb) => reencrypt::run(verb, settings).await,
-            Verb::DataKey(verb) => datakey::data_key(verb, settings).await,
+            Verb::DataKey(verb) => datakey::generate_data_key(verb, settings).await,
             Verb::Sign(verb) => sign::sign(verb, settings).await,
             Verb::Verify(verb) => sign::verify(verb, settings).await,
             Verb::Decapsulate(verb) => sign::decapsulate(verb, settings).await,
             Verb::Object(verb) => object::run(verb, settings).await,
             Verb::Tenant(verb) => tenant::run(verb, settings).await,
-            Verb::Random(verb) => datakey::random(verb, settings).await,
+            Verb::Random(verb) => datakey::generate_random(verb, settings).await,
             Verb::Inspect(verb) => inspect::run(verb).await,
             Verb::Role(verb) => role::run(verb, settings).await,
             Verb::Approval(verb) => approval::run(verb, settings, out).await,
             Verb::SecurityKey(verb) => security_key::run(verb, settings).await,
-            Verb::Snapshot(verb) => offline::run(verb),
+            Verb::Snapshot(verb) => snapshot_decrypt::run(verb),
             Verb::Audit(verb) => audit::run(verb, settings, out).await,
             Verb::Report(verb) => report::run(&verb, settings, out).await,
             Verb::Console(verb) => console::run(&verb, settings, out).await,
             Verb::Whoami => whoami::run(settings).await,
-            Verb::Version => Ok(about::version()),
-            Verb::Completions(verb) => Ok(about::completions(&verb)),
+            Verb::Version => Ok(version_and_completions::version()),
+            Verb::Completions(verb) => Ok(version_and_completions::completions(&verb)),
         }
     });
     // Do not wait for a pending read of standard input: it may never end.

@@ -1,11 +1,11 @@
 //! `claviger object`: the raw keys and secrets of KMIP clients.
 
 use crate::confirm::confirm;
-use crate::display::time;
+use crate::display::format_timestamp;
 use crate::failure::Failure;
-use crate::files::{self, Readers};
-use crate::output::{Report, table, warn};
-use crate::settings::Settings;
+use crate::files::{self, ReadableBy};
+use crate::output::{CommandReport, format_table, warn};
+use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, v1};
 use claviger_core::name::ObjectId;
@@ -29,59 +29,59 @@ Examples:
 
 /// What to do with objects.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum ObjectVerb {
     /// List the objects of a tenant, oldest first.
     #[command(after_help = EXAMPLES)]
-    List(List),
+    List(ObjectListArgs),
     /// Show an object, without its material.
     #[command(after_help = EXAMPLES)]
-    Get(Named),
+    Get(ObjectNameArgs),
     /// Generate an active AES-256 key, for a client that cannot do so itself.
     #[command(after_help = EXAMPLES)]
-    Create(Named),
+    Create(ObjectNameArgs),
     /// Write the material of an object to a file, in clear.
     #[command(after_help = EXAMPLES)]
-    Export(Export),
+    Export(ObjectExportArgs),
     /// Stop nodes from encrypting with an object, for good. Clients can still fetch it, and encrypt themselves.
     #[command(after_help = EXAMPLES)]
-    Revoke(Final),
+    Revoke(ConfirmedObjectArgs),
     /// End an object that is not active. Its material is deleted after the wait of its tenant.
     #[command(after_help = EXAMPLES)]
-    Destroy(Final),
+    Destroy(ConfirmedObjectArgs),
     /// Bring a destroyed object back, before its material is deleted.
     #[command(after_help = EXAMPLES)]
-    Restore(Named),
+    Restore(ObjectNameArgs),
 }
 
 #[derive(Args)]
-pub struct List {
+pub struct ObjectListArgs {
     #[command(flatten)]
-    tenant: Tenant,
+    tenant: ObjectTenantArgs,
     /// List the destroyed objects that can still be restored.
     #[arg(long)]
     destroyed: bool,
 }
 
 #[derive(Args)]
-pub struct Tenant {
+pub struct ObjectTenantArgs {
     /// The tenant [default: that of the configuration file, else `default`].
     #[arg(long, value_name = "TENANT")]
     tenant: Option<String>,
 }
 
 #[derive(Args)]
-pub struct Named {
+pub struct ObjectNameArgs {
     /// A name of the object, or its id.
     #[arg(value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
     #[command(flatten)]
-    tenant: Tenant,
+    tenant: ObjectTenantArgs,
 }
 
 #[derive(Args)]
-pub struct Export {
+pub struct ObjectExportArgs {
     #[command(flatten)]
-    object: Named,
+    object: ObjectNameArgs,
     /// The new file (mode 0600).
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
@@ -91,24 +91,24 @@ pub struct Export {
 }
 
 #[derive(Args)]
-pub struct Final {
+pub struct ConfirmedObjectArgs {
     #[command(flatten)]
-    object: Named,
+    object: ObjectNameArgs,
     /// Do not ask.
     #[arg(long)]
     yes: bool,
 }
 
-impl Tenant {
-    fn parent(&self, settings: &Settings) -> Result<String, Failure> {
+impl ObjectTenantArgs {
+    fn full_tenant_name(&self, settings: &CliSettings) -> Result<String, Failure> {
         crate::tenant::full_name(self.tenant.as_deref(), settings)
     }
 }
 
-impl Named {
+impl ObjectNameArgs {
     /// An id is never taken for a name: a client could give one object the id of another as its name.
-    async fn path(&self, client: &Client, settings: &Settings) -> Result<String, Failure> {
-        let (parent, named) = (self.tenant.parent(settings)?, self.name.clone());
+    async fn resolve_path(&self, client: &Client, settings: &CliSettings) -> Result<String, Failure> {
+        let (parent, named) = (self.tenant.full_tenant_name(settings)?, self.name.clone());
         if named.parse::<claviger_core::object::ObjectPath>().is_ok() {
             return Ok(named);
         }
@@ -116,22 +116,22 @@ impl Named {
             return Ok(format!("{parent}/objects/{named}"));
         }
         let missing = Failure::new(format!("there is no object {named:?} in {parent}"))
-            .because("not_found")
-            .next("`claviger object list` shows them; --tenant names another tenant");
+            .with_reason("not_found")
+            .with_next_step("`claviger object list` shows them; --tenant names another tenant");
         let mut found = client.list_objects(v1::ListObjectsRequest { parent, named, ..Default::default() }).await?;
         Ok(found.objects.pop().ok_or(missing)?.name)
     }
 }
 
-impl Final {
-    async fn confirmed(
+impl ConfirmedObjectArgs {
+    async fn resolve_and_confirm(
         &self,
         client: &Client,
-        settings: &Settings,
+        settings: &CliSettings,
         warning: &str,
         action: &str,
     ) -> Result<String, Failure> {
-        let path = self.object.path(client, settings).await?;
+        let path = self.object.resolve_path(client, settings).await?;
         if !self.yes {
             confirm(warning, &format!("{action} {path}"))?;
         }
@@ -139,16 +139,18 @@ impl Final {
     }
 }
 
-pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
+pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.client()?;
     let object = match verb {
-        Verb::List(ask) if ask.destroyed => return list_destroyed(&client, ask.tenant.parent(settings)?).await,
-        Verb::List(ask) => return list(&client, ask.tenant.parent(settings)?).await,
-        Verb::Restore(ask) => restore(&client, &ask, settings).await?,
-        Verb::Get(ask) => {
-            client.get_object(v1::GetObjectRequest { name: ask.path(&client, settings).await? }).await?.object
+        ObjectVerb::List(args) if args.destroyed => {
+            return list_destroyed(&client, args.tenant.full_tenant_name(settings)?).await;
         }
-        Verb::Create(ask) => {
+        ObjectVerb::List(args) => return list(&client, args.tenant.full_tenant_name(settings)?).await,
+        ObjectVerb::Restore(args) => restore(&client, &args, settings).await?,
+        ObjectVerb::Get(args) => {
+            client.get_object(v1::GetObjectRequest { name: args.resolve_path(&client, settings).await? }).await?.object
+        }
+        ObjectVerb::Create(args) => {
             let (kind, state) = (v1::ObjectKind::SymmetricKey.into(), v1::ObjectState::Active.into());
             let object = Some(v1::Object {
                 kind,
@@ -156,44 +158,47 @@ pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
                 algorithm: AES,
                 length_bits: 256,
                 usage_mask: 4 | 8,
-                names: vec![ask.name],
+                names: vec![args.name],
                 ..Default::default()
             });
             client
                 .create_object(v1::CreateObjectRequest {
-                    parent: ask.tenant.parent(settings)?,
+                    parent: args.tenant.full_tenant_name(settings)?,
                     object,
                     ..Default::default()
                 })
                 .await?
                 .object
         }
-        Verb::Export(ask) => {
-            files::refuse_existing(&[&ask.out], ask.force)?;
+        ObjectVerb::Export(args) => {
+            files::refuse_existing(&[&args.out], args.force)?;
             let exported = client
-                .export_object(v1::ExportObjectRequest { name: ask.object.path(&client, settings).await? })
+                .export_object(v1::ExportObjectRequest { name: args.object.resolve_path(&client, settings).await? })
                 .await?;
-            files::replace(&ask.out, &exported.material, Readers::Owner)?;
+            files::write_atomically(&args.out, &exported.material, ReadableBy::Owner)?;
             exported.object
         }
-        Verb::Revoke(ask) => {
+        ObjectVerb::Revoke(args) => {
             let warning = "Nodes will never encrypt with this object again. Clients that fetch it, as Ceph does, go on using it until it is \
                            destroyed, or they lose the right `export`.";
-            let name = ask.confirmed(&client, settings, warning, "revoke").await?;
+            let name = args.resolve_and_confirm(&client, settings, warning, "revoke").await?;
             client.revoke_object(v1::RevokeObjectRequest { name, ..Default::default() }).await?.object
         }
-        Verb::Destroy(ask) => {
+        ObjectVerb::Destroy(args) => {
             let warning = "All data that this object has encrypted becomes unreadable at once. An administrator can restore it during \
                            the wait of its tenant, but only at feature level 7.";
-            let name = ask.confirmed(&client, settings, warning, "destroy").await?;
+            let name = args.resolve_and_confirm(&client, settings, warning, "destroy").await?;
             client.destroy_object(v1::DestroyObjectRequest { name, ..Default::default() }).await?.object
         }
     };
     let object = object.ok_or_else(|| Failure::new("the answer holds no object"))?;
-    Ok(Report::new(json!({ "object": as_json(&object) }), table(&HEAD, &[row(&object)])))
+    Ok(CommandReport::new(
+        json!({ "object": object_json(&object) }),
+        format_table(&OBJECT_COLUMNS, &[object_row(&object)]),
+    ))
 }
 
-async fn list(client: &Client, parent: String) -> Result<Report, Failure> {
+async fn list(client: &Client, parent: String) -> Result<CommandReport, Failure> {
     let (mut request, mut objects) =
         (v1::ListObjectsRequest { parent, page_size: 256, ..Default::default() }, Vec::new());
     loop {
@@ -207,19 +212,21 @@ async fn list(client: &Client, parent: String) -> Result<Report, Failure> {
     objects.sort_by_key(|object| object.create_time.map(|at| (at.seconds, at.nanos)));
     let text = match objects.is_empty() {
         true => format!("there are no objects in {}", request.parent),
-        false => table(&HEAD, &objects.iter().map(row).collect::<Vec<_>>()),
+        false => format_table(&OBJECT_COLUMNS, &objects.iter().map(object_row).collect::<Vec<_>>()),
     };
-    Ok(Report::new(json!({ "objects": objects.iter().map(as_json).collect::<Vec<_>>() }), text))
+    Ok(CommandReport::new(json!({ "objects": objects.iter().map(object_json).collect::<Vec<_>>() }), text))
 }
 
 /// Sorted by the time of deletion, earliest first.
-async fn restorable(client: &Client, parent: &str) -> Result<Vec<(v1::Object, String)>, Failure> {
+async fn list_restorable(client: &Client, parent: &str) -> Result<Vec<(v1::Object, String)>, Failure> {
     let (mut request, mut all) =
         (v1::ListRestorableObjectsRequest { parent: parent.into(), ..Default::default() }, Vec::new());
     loop {
         let page = client.list_restorable_objects(request.clone()).await?;
         all.extend(
-            page.objects.into_iter().map(|one| (one.object.unwrap_or_default(), time(one.delete_time.as_ref()))),
+            page.objects
+                .into_iter()
+                .map(|one| (one.object.unwrap_or_default(), format_timestamp(one.delete_time.as_ref()))),
         );
         if page.next_page_token.is_empty() {
             all.sort_by(|a, b| a.1.cmp(&b.1));
@@ -229,36 +236,42 @@ async fn restorable(client: &Client, parent: &str) -> Result<Vec<(v1::Object, St
     }
 }
 
-async fn list_destroyed(client: &Client, parent: String) -> Result<Report, Failure> {
+async fn list_destroyed(client: &Client, parent: String) -> Result<CommandReport, Failure> {
     let (mut rows, mut objects) = (Vec::new(), Vec::new());
-    for (object, until) in restorable(client, &parent).await? {
-        objects.push(json!({ "object": as_json(&object), "delete_time": until }));
-        rows.push([row(&object), vec![until]].concat());
+    for (object, until) in list_restorable(client, &parent).await? {
+        objects.push(json!({ "object": object_json(&object), "delete_time": until }));
+        rows.push([object_row(&object), vec![until]].concat());
     }
     let text = match rows.is_empty() {
         true => format!("no destroyed object of {parent} can be restored"),
-        false => table(&["id", "kind", "was", "created", "names", "restorable until"], &rows),
+        false => format_table(&["id", "kind", "was", "created", "names", "restorable until"], &rows),
     };
-    Ok(Report::new(json!({ "destroyed": objects }), text))
+    Ok(CommandReport::new(json!({ "destroyed": objects }), text))
 }
 
-async fn restore(client: &Client, ask: &Named, settings: &Settings) -> Result<Option<v1::Object>, Failure> {
-    let is_id = ask.name.parse::<ObjectId>().is_ok() || ask.name.parse::<claviger_core::object::ObjectPath>().is_ok();
+async fn restore(
+    client: &Client,
+    args: &ObjectNameArgs,
+    settings: &CliSettings,
+) -> Result<Option<v1::Object>, Failure> {
+    let is_id = args.name.parse::<ObjectId>().is_ok() || args.name.parse::<claviger_core::object::ObjectPath>().is_ok();
     let (parent, path) = match is_id {
-        true => ask
-            .path(client, settings)
+        true => args
+            .resolve_path(client, settings)
             .await
             .map(|path| (path.split("/objects/").next().unwrap_or_default().to_owned(), Some(path)))?,
-        false => (ask.tenant.parent(settings)?, None),
+        false => (args.tenant.full_tenant_name(settings)?, None),
     };
-    let mut found = restorable(client, &parent).await?;
+    let mut found = list_restorable(client, &parent).await?;
     found.retain(|(object, _)| {
-        path.as_ref().map_or_else(|| object.names.contains(&ask.name), |path| object.name == *path)
+        path.as_ref().map_or_else(|| object.names.contains(&args.name), |path| object.name == *path)
     });
     let [(before, _)] = &found[..] else {
         let how_many = if found.is_empty() { "no destroyed object" } else { "more than one destroyed object" };
-        return Err(Failure::new(format!("there is {how_many} {:?} in {parent} that can be restored", ask.name))
-            .next("`claviger object list --destroyed` shows them with their ids; --tenant names another tenant"));
+        return Err(Failure::new(format!("there is {how_many} {:?} in {parent} that can be restored", args.name))
+            .with_next_step(
+                "`claviger object list --destroyed` shows them with their ids; --tenant names another tenant",
+            ));
     };
     let restored = client
         .restore_object(v1::RestoreObjectRequest { name: before.name.clone(), ..Default::default() })
@@ -271,27 +284,30 @@ async fn restore(client: &Client, ask: &Named, settings: &Settings) -> Result<Op
     Ok(restored)
 }
 
-const HEAD: [&str; 5] = ["id", "kind", "state", "created", "names"];
+const OBJECT_COLUMNS: [&str; 5] = ["id", "kind", "state", "created", "names"];
 
-fn words(object: &v1::Object) -> [String; 3] {
+fn id_kind_and_state(object: &v1::Object) -> [String; 3] {
     let (kind, state) = (object.kind().as_str_name(), object.state().as_str_name());
     let id = object.name.rsplit('/').next().unwrap_or_default();
     [id, kind.trim_start_matches("OBJECT_KIND_"), state.trim_start_matches("OBJECT_STATE_")].map(str::to_lowercase)
 }
 
 /// Names are any text of a client, so their control characters are escaped.
-fn row(object: &v1::Object) -> Vec<String> {
+fn object_row(object: &v1::Object) -> Vec<String> {
     let names: Vec<String> = object.names.iter().map(|name| format!("{name:?}")).collect();
-    words(object).into_iter().chain([time(object.create_time.as_ref()), names.join(" ")]).collect()
+    id_kind_and_state(object)
+        .into_iter()
+        .chain([format_timestamp(object.create_time.as_ref()), names.join(" ")])
+        .collect()
 }
 
-fn as_json(object: &v1::Object) -> Value {
-    let [id, kind, state] = words(object);
+fn object_json(object: &v1::Object) -> Value {
+    let [id, kind, state] = id_kind_and_state(object);
     let attributes: Vec<Value> =
         object.attributes.iter().map(|one| json!({ "name": one.name, "value": hex::encode(&one.value) })).collect();
     json!({
         "name": object.name, "id": id, "kind": kind, "state": state, "algorithm": object.algorithm,
         "length_bits": object.length_bits, "usage_mask": object.usage_mask, "names": object.names, "attributes": attributes,
-        "create_time": time(object.create_time.as_ref()), "update_time": time(object.update_time.as_ref()),
+        "create_time": format_timestamp(object.create_time.as_ref()), "update_time": format_timestamp(object.update_time.as_ref()),
     })
 }

@@ -3,33 +3,33 @@
 //! library.
 
 use crate::failure::Failure;
-use crate::files::{self, at};
+use crate::files::{self, file_error};
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use zeroize::Zeroizing;
 
 /// The first and the last line of an armored message (RFC 9580 §6.2).
-const BEGINS: &str = "-----BEGIN PGP MESSAGE-----";
-const ENDS: &str = "-----END PGP MESSAGE-----";
+const ARMOR_BEGIN: &str = "-----BEGIN PGP MESSAGE-----";
+const ARMOR_END: &str = "-----END PGP MESSAGE-----";
 /// Longest output of gpg about keys, in bytes.
 const KEYS_BYTES_MAX: usize = 1 << 20;
 
 /// Checks the beginning only.
 pub fn is_message(text: &str) -> bool {
-    text.starts_with(BEGINS)
+    text.starts_with(ARMOR_BEGIN)
 }
 
 /// Checks the end, too.
 pub fn is_whole_message(text: &str) -> bool {
-    is_message(text) && text.trim_end().ends_with(ENDS)
+    is_message(text) && text.trim_end().ends_with(ARMOR_END)
 }
 
 /// The fingerprint of the custodian's own key with this name. Searches only keys whose secret half gpg has, or whose
 /// card it knows, and fetches none: so another person's key is never chosen.
-pub fn own_key(name: &str) -> Result<String, Failure> {
-    let words = ["--batch", "--quiet", "--with-colons", "--list-secret-keys", "--", name];
-    let listed = gpg(&words, None, KEYS_BYTES_MAX)?.unwrap_or_default();
+pub fn find_own_key_fingerprint(name: &str) -> Result<String, Failure> {
+    let gpg_args = ["--batch", "--quiet", "--with-colons", "--list-secret-keys", "--", name];
+    let listed = run_gpg(&gpg_args, None, KEYS_BYTES_MAX)?.unwrap_or_default();
     let fields = |line: &str| line.split(':').map(str::to_owned).collect::<Vec<_>>();
     let lines: Vec<Vec<String>> = listed.lines().map(fields).collect();
     // gpg prints the fingerprint on the line after its key.
@@ -37,62 +37,74 @@ pub fn own_key(name: &str) -> Result<String, Failure> {
         lines.windows(2).filter(|two| two[0][0] == "sec" && two[1][0] == "fpr").map(|two| two[1].get(9).cloned());
     match &keys.collect::<Option<Vec<String>>>().unwrap_or_default()[..] {
         [one] => Ok(one.clone()),
-        [] => Err(Failure::new(format!("gpg has no secret key that goes by {name}"))
-            .next("`gpg --list-secret-keys` shows yours; one on a smartcard is known after `gpg --card-status`")),
-        _ => Err(Failure::new(format!("several of your keys go by {name}")).next("name one by its fingerprint")),
+        [] => Err(Failure::new(format!("gpg has no secret key that goes by {name}")).with_next_step(
+            "`gpg --list-secret-keys` shows yours; one on a smartcard is known after `gpg --card-status`",
+        )),
+        _ => {
+            Err(Failure::new(format!("several of your keys go by {name}"))
+                .with_next_step("name one by its fingerprint"))
+        }
     }
 }
 
 /// Encrypts a text to this key and to no other, whatever gpg.conf says.
-pub fn encrypted(text: &str, fingerprint: &str, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
-    let words = ["--batch", "--quiet", "--trust-model", "always", "--no-encrypt-to", "--armor"];
-    let words = [&words[..], &["--encrypt", "--recipient", fingerprint]].concat();
-    let told = || Failure::new(format!("gpg does not encrypt to {fingerprint}"));
-    let message = gpg(&words, Some(text), bytes_max)?.filter(|message| is_whole_message(message)).ok_or_else(told)?;
+pub fn encrypt(text: &str, fingerprint: &str, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
+    let gpg_args = ["--batch", "--quiet", "--trust-model", "always", "--no-encrypt-to", "--armor"];
+    let gpg_args = [&gpg_args[..], &["--encrypt", "--recipient", fingerprint]].concat();
+    let encrypt_error = || Failure::new(format!("gpg does not encrypt to {fingerprint}"));
+    let message = run_gpg(&gpg_args, Some(text), bytes_max)?
+        .filter(|message| is_whole_message(message))
+        .ok_or_else(encrypt_error)?;
     // `--no-encrypt-to` does not switch off `recipient` in gpg.conf.
-    if recipients(&message)? != 1 {
+    if count_recipients(&message)? != 1 {
         return Err(Failure::new("gpg would encrypt the private file to other keys as well; nothing was written")
-            .next("remove `recipient` and `hidden-recipient` from gpg.conf"));
+            .with_next_step("remove `recipient` and `hidden-recipient` from gpg.conf"));
     }
     Ok(message)
 }
 
 /// The number of keys that open a message. `--list-only` decrypts nothing, so gpg needs no card.
-fn recipients(message: &str) -> Result<usize, Failure> {
-    let words = ["--batch", "--quiet", "--status-fd", "1", "--list-only", "--decrypt"];
-    let listed = gpg(&words, Some(message), KEYS_BYTES_MAX)?.unwrap_or_default();
+fn count_recipients(message: &str) -> Result<usize, Failure> {
+    let gpg_args = ["--batch", "--quiet", "--status-fd", "1", "--list-only", "--decrypt"];
+    let listed = run_gpg(&gpg_args, Some(message), KEYS_BYTES_MAX)?.unwrap_or_default();
     Ok(listed.lines().filter(|line| line.starts_with("[GNUPG:] ENC_TO ")).count())
 }
 
 /// The text of a private file; gpg decrypts it if it is encrypted.
-pub fn opened(path: &Path, text: Zeroizing<String>, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
+pub fn decrypt_if_encrypted(
+    path: &Path,
+    text: Zeroizing<String>,
+    bytes_max: usize,
+) -> Result<Zeroizing<String>, Failure> {
     if !is_message(&text) {
         return Ok(text);
     }
-    let told = || {
-        at(path, "does not open: gpg has no key for it, or may not use it")
-            .next(format!("`gpg --decrypt {} > /dev/null` says more", path.display()))
+    let decrypt_error = || {
+        file_error(path, "does not open: gpg has no key for it, or may not use it")
+            .with_next_step(format!("`gpg --decrypt {} > /dev/null` says more", path.display()))
     };
-    let name = path.to_str().ok_or_else(|| at(path, "has a name that is not UTF-8"))?;
-    gpg(&["--quiet", "--decrypt", "--", name], None, bytes_max)?.ok_or_else(told)
+    let name = path.to_str().ok_or_else(|| file_error(path, "has a name that is not UTF-8"))?;
+    run_gpg(&["--quiet", "--decrypt", "--", name], None, bytes_max)?.ok_or_else(decrypt_error)
 }
 
 /// Runs gpg and returns its output. None if gpg fails, after it has printed the reason. Without `input`, gpg gets this
 /// program's standard input, by which it finds the terminal of the card's holder.
-fn gpg(words: &[&str], input: Option<&str>, bytes_max: usize) -> Result<Option<Zeroizing<String>>, Failure> {
+fn run_gpg(gpg_args: &[&str], input: Option<&str>, bytes_max: usize) -> Result<Option<Zeroizing<String>>, Failure> {
     let stdin = if input.is_some() { Stdio::piped() } else { Stdio::inherit() };
-    let spawned = Command::new("gpg").args(words).stdin(stdin).stdout(Stdio::piped()).spawn();
-    let missing =
-        |e| Failure::new(format!("gpg cannot be run: {e}")).next("install GnuPG (Debian's packages gpg and gpg-agent)");
+    let spawned = Command::new("gpg").args(gpg_args).stdin(stdin).stdout(Stdio::piped()).spawn();
+    let missing = |e| {
+        Failure::new(format!("gpg cannot be run: {e}"))
+            .with_next_step("install GnuPG (Debian's packages gpg and gpg-agent)")
+    };
     let mut gpg = spawned.map_err(missing)?;
     if let (Some(text), Some(mut stdin)) = (input, gpg.stdin.take()) {
         // Ignored: if gpg stops reading early, its exit status reports the failure.
         let _ = stdin.write_all(text.as_bytes());
     }
-    let said = gpg.stdout.take().map_or(Ok(None), |stdout| files::bounded(stdout, bytes_max));
+    let output = gpg.stdout.take().map_or(Ok(None), |stdout| files::read_bounded(stdout, bytes_max));
     // Wait for gpg even after an error, so that no zombie process is left.
     let good = gpg.wait().is_ok_and(|status| status.success());
-    let bytes = said.map_err(|e| Failure::new(format!("gpg failed: {e}")))?;
+    let bytes = output.map_err(|e| Failure::new(format!("gpg failed: {e}")))?;
     let text = bytes.filter(|_| good).and_then(|mut bytes| String::from_utf8(std::mem::take(&mut *bytes)).ok());
     Ok(text.map(Zeroizing::new))
 }

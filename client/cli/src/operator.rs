@@ -1,27 +1,27 @@
 //! `claviger operator`: initializes, opens, seals and watches the cluster.
 
 use crate::clock;
-use crate::custody::{self, Spares};
+use crate::custodian_files::{self, SparesArgs};
+use crate::dealt_shares;
 use crate::diagnose;
-use crate::display::{aloud, ceremony_json, ceremony_text};
+use crate::display::{ceremony_json, ceremony_text, group_digits};
 use crate::failure::{EXIT_FAILED, EXIT_SEALED, Failure};
-use crate::known_clusters::Trust;
+use crate::key_slots;
 use crate::members;
-use crate::offer;
-use crate::output::{Out, Report};
-use crate::recover;
-use crate::rehearse;
+use crate::offer_share;
+use crate::output::{CommandReport, Printer};
+use crate::prove_share;
+use crate::recovery;
 use crate::reshare;
-use crate::settings::Settings;
-use crate::shares;
-use crate::slots;
+use crate::rollback_check::RollbackArgs;
+use crate::settings::CliSettings;
 use crate::snapshot;
-use crate::status::{self, Status};
+use crate::status::{self, GatheredStatus};
 use crate::transcripts;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, Endpoint, Error, Why, v1};
 use claviger_core::codec::Canonical;
-use claviger_core::config_chain::read_aloud;
+use claviger_core::config_chain::spoken_fingerprint;
 use claviger_core::name::{Identity, Lineage};
 use futures_util::future::join_all;
 use serde_json::json;
@@ -102,16 +102,16 @@ Examples:
 
 /// What an operator does.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum OperatorVerb {
     /// Initialize the cluster and write the share files.
     #[command(after_help = INIT_EXAMPLES)]
-    Init(Init),
+    Init(InitArgs),
     /// Start an unseal ceremony, or show the one that is running.
     #[command(after_help = UNSEAL_EXAMPLES)]
-    Unseal(Unseal),
+    Unseal(UnsealArgs),
     /// Seal a node, or all of them.
     #[command(after_help = SEAL_EXAMPLES)]
-    Seal(Seal),
+    Seal(SealArgs),
     /// Replace the root key.
     #[command(after_help = ROTATE_ROOT_EXAMPLES)]
     RotateRoot,
@@ -119,26 +119,26 @@ pub enum Verb {
     #[command(after_help = ROTATE_BARRIER_EXAMPLES)]
     RotateBarrier,
     /// Add, list and remove the HSMs that open nodes.
-    #[command(after_help = slots::EXAMPLES, subcommand)]
-    Slot(slots::Verb),
+    #[command(after_help = key_slots::EXAMPLES, subcommand)]
+    Slot(key_slots::SlotVerb),
     /// Show, save and verify the signed transcripts of ceremonies.
     #[command(after_help = transcripts::EXAMPLES, subcommand)]
-    Transcript(transcripts::Verb),
+    Transcript(transcripts::TranscriptVerb),
     /// Show who holds the shares, and when each was last proven.
-    #[command(after_help = rehearse::SHARES_EXAMPLES)]
+    #[command(after_help = prove_share::SHARES_EXAMPLES)]
     Shares,
     /// Deal a new share to every custodian who holds one.
     #[command(after_help = reshare::REFRESH_EXAMPLES)]
-    Refresh(reshare::Refresh),
+    Refresh(reshare::RefreshArgs),
     /// Deal new shares to other custodians, or with another threshold.
     #[command(after_help = reshare::REKEY_EXAMPLES)]
-    Rekey(reshare::Rekey),
+    Rekey(reshare::RekeyArgs),
     /// Show who has proven the new shares, and who has not.
     #[command(after_help = reshare::RESHARING_EXAMPLES)]
-    Resharing(reshare::Dealt),
+    Resharing(reshare::ResharingArgs),
     /// Show the state of the nodes and the cluster.
     #[command(after_help = STATUS_EXAMPLES)]
-    Status(Watch),
+    Status(StatusArgs),
     /// Check how well the nodes on this host are protected from other programs.
     #[command(after_help = diagnose::EXAMPLES)]
     Diagnose,
@@ -150,27 +150,27 @@ pub enum Verb {
     Members,
     /// Write a join ticket for a new node.
     #[command(after_help = members::JOIN_EXAMPLES)]
-    Join(members::Join),
+    Join(members::JoinArgs),
     /// Make a learner a voter.
     #[command(after_help = members::PROMOTE_EXAMPLES)]
-    Promote(members::Promote),
+    Promote(members::PromoteArgs),
     /// Remove a node for ever.
     #[command(after_help = members::REMOVE_EXAMPLES)]
-    Remove(members::Remove),
+    Remove(members::RemoveNodeArgs),
     /// Replace a node by a new one.
     #[command(after_help = members::REPLACE_EXAMPLES)]
-    Replace(members::Replace),
+    Replace(members::ReplaceNodeArgs),
     /// Continue the cluster with one node when most voters are lost.
-    #[command(after_help = recover::EXAMPLES)]
-    Recover(recover::Recover),
+    #[command(after_help = recovery::EXAMPLES)]
+    Recover(recovery::RecoverArgs),
     /// Save, check and restore snapshots.
     #[command(after_help = snapshot::EXAMPLES, subcommand)]
-    Snapshot(snapshot::Verb),
+    Snapshot(snapshot::SnapshotVerb),
 }
 
 /// A founding.
 #[derive(Args)]
-pub struct Init {
+pub struct InitArgs {
     /// How many shares open the cluster: 2 up to the number of custodians.
     #[arg(long, value_name = "N", required_unless_present_any = ["static_slot", "abandon"])]
     threshold: Option<u32>,
@@ -178,7 +178,7 @@ pub struct Init {
     #[arg(long = "custodian", value_name = "FILE", required_unless_present_any = ["static_slot", "abandon"])]
     custodians: Vec<PathBuf>,
     #[command(flatten)]
-    spares: Spares,
+    spares: SparesArgs,
     /// The identity of an administrator; may be repeated.
     #[arg(long = "administrator", value_name = "URI", required_unless_present = "abandon")]
     administrators: Vec<String>,
@@ -206,7 +206,7 @@ pub struct Init {
 
 /// A ceremony, with or without a share.
 #[derive(Args)]
-pub struct Unseal {
+pub struct UnsealArgs {
     /// A share file to offer at once.
     #[arg(long, value_name = "FILE", requires = "identity")]
     share: Option<PathBuf>,
@@ -214,12 +214,12 @@ pub struct Unseal {
     #[arg(long, value_name = "FILE", requires = "share")]
     identity: Option<PathBuf>,
     #[command(flatten)]
-    trust: Trust,
+    trust: RollbackArgs,
 }
 
 /// What to seal.
 #[derive(Args)]
-pub struct Seal {
+pub struct SealArgs {
     /// Every node of the cluster.
     #[arg(long)]
     all: bool,
@@ -227,7 +227,7 @@ pub struct Seal {
 
 /// How to show the status.
 #[derive(Args)]
-pub struct Watch {
+pub struct StatusArgs {
     /// Keep running, and show each change, until interrupted.
     #[arg(long)]
     watch: bool,
@@ -239,43 +239,43 @@ pub struct Watch {
     wait: Option<u64>,
 }
 
-pub async fn run(verb: Verb, settings: &Settings, out: &Out) -> Result<Report, Failure> {
+pub async fn run(verb: OperatorVerb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     match verb {
-        Verb::Init(ask) if ask.abandon => abandon(settings).await,
-        Verb::Init(ask) => init(&ask, settings).await,
-        Verb::Unseal(ask) => unseal(&ask, settings, out).await,
-        Verb::Seal(ask) if ask.all => seal_all(settings).await,
-        Verb::Seal(_) => seal_one(settings).await,
-        Verb::RotateRoot => rotate_root(settings).await,
-        Verb::RotateBarrier => rotate_barrier(settings).await,
-        Verb::Slot(verb) => slots::run(verb, settings).await,
-        Verb::Refresh(ask) => reshare::refresh(&ask, settings).await,
-        Verb::Rekey(ask) => reshare::rekey(&ask, settings).await,
-        Verb::Transcript(verb) => transcripts::run(verb, settings).await,
-        Verb::Shares => rehearse::show(settings).await,
-        Verb::Resharing(ask) => reshare::show(&ask, settings).await,
-        Verb::Status(ask) if ask.watch => status::watch(&settings.client()?, out).await,
-        Verb::Status(ask) if ask.ready => status::check_ready(&settings.client()?).await,
-        Verb::Status(Watch { wait: Some(seconds), .. }) => {
-            status::open_within(&settings.client()?, Duration::from_secs(seconds)).await
+        OperatorVerb::Init(args) if args.abandon => abandon_init(settings).await,
+        OperatorVerb::Init(args) => init(&args, settings).await,
+        OperatorVerb::Unseal(args) => unseal(&args, settings, out).await,
+        OperatorVerb::Seal(args) if args.all => seal_all(settings).await,
+        OperatorVerb::Seal(_) => seal_one_node(settings).await,
+        OperatorVerb::RotateRoot => rotate_root(settings).await,
+        OperatorVerb::RotateBarrier => rotate_barrier(settings).await,
+        OperatorVerb::Slot(verb) => key_slots::run(verb, settings).await,
+        OperatorVerb::Refresh(args) => reshare::refresh(&args, settings).await,
+        OperatorVerb::Rekey(args) => reshare::rekey(&args, settings).await,
+        OperatorVerb::Transcript(verb) => transcripts::run(verb, settings).await,
+        OperatorVerb::Shares => prove_share::show_shares(settings).await,
+        OperatorVerb::Resharing(args) => reshare::show_resharing(&args, settings).await,
+        OperatorVerb::Status(args) if args.watch => status::watch(&settings.client()?, out).await,
+        OperatorVerb::Status(args) if args.ready => status::check_ready(&settings.client()?).await,
+        OperatorVerb::Status(StatusArgs { wait: Some(seconds), .. }) => {
+            status::wait_until_serving(&settings.client()?, Duration::from_secs(seconds)).await
         }
-        Verb::Status(_) => Status::gather(&settings.client()?).await?.report(),
-        Verb::Diagnose => diagnose::run(),
-        Verb::TransferLeader => transfer_leader(settings).await,
-        Verb::Members => members::show(settings).await,
-        Verb::Join(ask) => members::join(&ask, settings).await,
-        Verb::Promote(ask) => members::promote(&ask, settings, out).await,
-        Verb::Remove(ask) => members::remove(&ask, settings, out).await,
-        Verb::Replace(ask) => members::replace(&ask, settings, out).await,
-        Verb::Recover(ask) => recover::begin(&ask, settings).await,
-        Verb::Snapshot(verb) => snapshot::run(verb, settings).await,
+        OperatorVerb::Status(_) => GatheredStatus::gather(&settings.client()?).await?.to_report(),
+        OperatorVerb::Diagnose => diagnose::run(),
+        OperatorVerb::TransferLeader => transfer_leader(settings).await,
+        OperatorVerb::Members => members::show_members(settings).await,
+        OperatorVerb::Join(args) => members::join(&args, settings).await,
+        OperatorVerb::Promote(args) => members::promote(&args, settings, out).await,
+        OperatorVerb::Remove(args) => members::remove(&args, settings, out).await,
+        OperatorVerb::Replace(args) => members::replace(&args, settings, out).await,
+        OperatorVerb::Recover(args) => recovery::begin_recovery(&args, settings).await,
+        OperatorVerb::Snapshot(verb) => snapshot::run(verb, settings).await,
     }
 }
 
-async fn rotate_barrier(settings: &Settings) -> Result<Report, Failure> {
+async fn rotate_barrier(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let answer = settings.client()?.rotate_barrier().await?;
     let json = json!({ "term": answer.term, "revision": answer.revision });
-    Ok(Report::new(
+    Ok(CommandReport::new(
         json,
         format!(
             "barrier term {} encrypts records from now on; older records are encrypted again in the background",
@@ -285,99 +285,104 @@ async fn rotate_barrier(settings: &Settings) -> Result<Report, Failure> {
 }
 
 /// Clears the genesis of an unfinished initialization on every node that has one.
-async fn abandon(settings: &Settings) -> Result<Report, Failure> {
+async fn abandon_init(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.client()?;
     let mut cleared = Vec::new();
     for (endpoint, node) in client.each() {
-        node.abandon_initialize().await.map_err(|e| named(&endpoint, e.into()))?;
+        node.abandon_initialize().await.map_err(|e| with_endpoint(&endpoint, e.into()))?;
         cleared.push(endpoint.to_string());
     }
-    Ok(Report::new(json!({ "cleared": cleared }), format!("cleared on {}", cleared.join(", "))))
+    Ok(CommandReport::new(json!({ "cleared": cleared }), format!("cleared on {}", cleared.join(", "))))
 }
 
-async fn init(ask: &Init, settings: &Settings) -> Result<Report, Failure> {
-    let custodians = match ask.threshold {
-        Some(threshold) => custody::read_custodians(&ask.custodians, threshold, ask.spares)?,
+async fn init(args: &InitArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let custodians = match args.threshold {
+        Some(threshold) => custodian_files::read_custodians(&args.custodians, threshold, args.spares)?,
         None => Vec::new(),
     };
-    let (administrators, client) = (administrators(ask)?, settings.client()?);
-    if !ask.without_me && !administrators.iter().any(|name| name == client.identity()) {
-        return Err(not_named(client.identity()));
+    let (administrators, client) = (parse_administrators(args)?, settings.client()?);
+    if !args.without_me && !administrators.iter().any(|name| name == client.identity()) {
+        return Err(caller_not_administrator_error(client.identity()));
     }
     let ours = administrators.clone();
     let holders: Vec<&Identity> = custodians.iter().map(|keys| &keys.identity).collect();
-    if let Some(folder) = &ask.out {
-        shares::prepare(folder, &holders)?;
+    if let Some(folder) = &args.out {
+        dealt_shares::prepare_output_folder(folder, &holders)?;
     }
     let request = v1::InitializeRequest {
-        threshold: ask.threshold.unwrap_or_default(),
-        custodians: custodians.iter().map(custody::wire).collect(),
+        threshold: args.threshold.unwrap_or_default(),
+        custodians: custodians.iter().map(custodian_files::keys_to_proto).collect(),
         administrators,
-        shares_may_be_unproven: ask.unproven_shares,
-        few_spares: ask.spares.few_spares,
-        approvals: ask.no_approvals.then(|| v1::ApprovalPolicy { approvals: 1, operations: Vec::new() }),
+        shares_may_be_unproven: args.unproven_shares,
+        few_spares: args.spares.few_spares,
+        approvals: args.no_approvals.then(|| v1::ApprovalPolicy { approvals: 1, operations: Vec::new() }),
     };
-    let answer = founded(&client, request).await.map_err(unfounded)?;
+    let answer = initialize_with_retry(&client, request).await.map_err(init_failure)?;
     let lineage = Lineage::from_bytes(&answer.lineage)
         .map_err(|_| Failure::new("the cluster is initialized, but the node did not send its lineage"))?;
-    let written = match &ask.out {
-        Some(folder) => shares::store(folder, &answer.shares, &holders, &answer.lineage)?,
+    let written = match &args.out {
+        Some(folder) => dealt_shares::write_share_files(folder, &answer.shares, &holders, &answer.lineage)?,
         None => Vec::new(),
     };
-    let then = if ask.unproven_shares { "" } else { UNPROVEN };
+    let then = if args.unproven_shares { "" } else { UNPROVEN_SHARES_NOTE };
     let files = match written.is_empty() {
         true => String::new(),
-        false => format!("\nshare files, one for each custodian to take away:{}{then}", shares::listed(&written)),
+        false => {
+            format!("\nshare files, one for each custodian to take away:{}{then}", dealt_shares::format_paths(&written))
+        }
     };
     let json = json!({
         "lineage": lineage.to_string(), "administrators": ours, "shares": written, "revision": answer.revision,
     });
-    let (aloud, ours) = (read_aloud(&lineage), ours.join(", "));
-    Ok(Report::new(
+    let (aloud, ours) = (spoken_fingerprint(&lineage), ours.join(", "));
+    Ok(CommandReport::new(
         json,
         format!("initialized\nlineage  {lineage}\n         read aloud {aloud}\nadministrators: {ours}{files}"),
     ))
 }
 
 /// Initializes the cluster. If the answer was lost, the node that initialized the cluster gives it again; no other node can.
-async fn founded(client: &Client, ask: v1::InitializeRequest) -> Result<v1::InitializeResponse, Error> {
-    let first = client.initialize(ask.clone()).await;
-    if !matches!(&first, Err(error) if is_founded(error)) {
+async fn initialize_with_retry(
+    client: &Client,
+    request: v1::InitializeRequest,
+) -> Result<v1::InitializeResponse, Error> {
+    let first = client.initialize(request.clone()).await;
+    if !matches!(&first, Err(error) if is_already_initialized(error)) {
         return first;
     }
-    for ((_, node), (_, said)) in client.each().into_iter().zip(status::ask_each(client).await) {
+    for ((_, node), (_, result)) in client.each().into_iter().zip(status::fetch_each_seal_status(client).await) {
         // Skip nodes without a cluster: they would initialize another one.
-        let waits = said.is_ok_and(|said| said.state() == v1::SealState::Sealed);
-        if waits && let Ok(answer) = node.initialize(ask.clone()).await {
+        let waits = result.is_ok_and(|status| status.state() == v1::SealState::Sealed);
+        if waits && let Ok(answer) = node.initialize(request.clone()).await {
             return Ok(answer);
         }
     }
     first
 }
 
-fn is_founded(error: &Error) -> bool {
+fn is_already_initialized(error: &Error) -> bool {
     matches!(error, Error::Refused { reason, .. } if reason == "already_founded")
 }
 
-const UNPROVEN: &str = "\nNo key can be created before each custodian has proven their share: by offering it, or with \
+const UNPROVEN_SHARES_NOTE: &str = "\nNo key can be created before each custodian has proven their share: by offering it, or with \
                         `claviger custodian rehearse`";
 
-fn administrators(ask: &Init) -> Result<Vec<String>, Failure> {
+fn parse_administrators(args: &InitArgs) -> Result<Vec<String>, Failure> {
     let bad = |bad| Failure::new(format!("--administrator: {bad}"));
-    ask.administrators.iter().map(|text| text.parse::<Identity>().map(|i| i.to_string()).map_err(bad)).collect()
+    args.administrators.iter().map(|text| text.parse::<Identity>().map(|i| i.to_string()).map_err(bad)).collect()
 }
 
 /// A typo in the only administrator's name would make a cluster in which no caller ever has rights.
-fn not_named(caller: &str) -> Failure {
-    Failure::new(format!("you are not among the administrators: your certificate names {caller}")).next(format!(
+fn caller_not_administrator_error(caller: &str) -> Failure {
+    Failure::new(format!("you are not among the administrators: your certificate names {caller}")).with_next_step(format!(
         "look for a typo, or add --administrator {caller}; if only others should be administrators, add --without-me"
     ))
 }
 
 /// The initialization may have happened although its answer was lost, so the error says how to find out.
-fn unfounded(error: Error) -> Failure {
-    if is_founded(&error) {
-        return Failure::from(error).next(
+fn init_failure(error: Error) -> Failure {
+    if is_already_initialized(&error) {
+        return Failure::from(error).with_next_step(
             "nothing was changed, and the cluster still has its keys: if it is sealed, custodians open it (`claviger \
              custodian offer`); `claviger operator status` shows its state",
         );
@@ -386,44 +391,45 @@ fn unfounded(error: Error) -> Failure {
     let next = failure.next.clone().unwrap_or_default();
     let advice = "if an initialization did not finish, `claviger operator init --abandon` clears it; `claviger \
                   operator status` shows the state of the nodes";
-    failure.next(if next.is_empty() { advice.to_owned() } else { format!("{next}; {advice}") })
+    failure.with_next_step(if next.is_empty() { advice.to_owned() } else { format!("{next}; {advice}") })
 }
 
-async fn unseal(ask: &Unseal, settings: &Settings, out: &Out) -> Result<Report, Failure> {
-    if let (Some(share), Some(identity)) = (&ask.share, &ask.identity) {
-        return offer::offer((share, identity), (None, false), ask.trust, settings, out).await;
+async fn unseal(args: &UnsealArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
+    if let (Some(share), Some(identity)) = (&args.share, &args.identity) {
+        return offer_share::offer_share((share, identity), (None, false), args.trust, settings, out).await;
     }
     let client = settings.client()?;
-    if let Some(report) = status::nothing_to_open(&client).await {
+    if let Some(report) = status::report_if_all_open(&client).await {
         return Ok(report);
     }
-    let found = offer::trusted(client.begin_unseal().await?, None, clock::now())?;
+    let found = offer_share::verify_ceremony(client.begin_unseal().await?, None, clock::now())?;
     // If the list cannot be read, the ceremony goes on, and no missing holder is marked.
-    let shares = client.shares().await.map(|said| said.shares).unwrap_or_default();
-    let missing = rehearse::missing(&found.ceremony.missing, &shares);
+    let shares = client.shares().await.map(|response| response.shares).unwrap_or_default();
+    let missing = prove_share::missing_holders_text(&found.ceremony.missing, &shares);
     let json = json!({
         "ceremony": ceremony_json(&found.ceremony), "lineage": found.key.lineage.to_string(),
         "missing": found.ceremony.missing,
     });
-    let wanted = format!("still needed: the shares of any {} of{missing}", offer::wanting(&found.ceremony));
+    let wanted =
+        format!("still needed: the shares of any {} of{missing}", offer_share::missing_share_count(&found.ceremony));
     let how = "each of them: claviger custodian offer SHARE_FILE --identity FILE";
-    Ok(Report::new(
+    Ok(CommandReport::new(
         json,
         format!(
             "lineage  {}\n         read aloud {}\n{}\n         read aloud {}\n{wanted}\n{how}",
             found.key.lineage,
-            read_aloud(&found.key.lineage),
+            spoken_fingerprint(&found.key.lineage),
             ceremony_text(&found.ceremony),
-            aloud(&hex::encode(&found.ceremony.id))
+            group_digits(&hex::encode(&found.ceremony.id))
         ),
     ))
 }
 
-async fn seal_all(settings: &Settings) -> Result<Report, Failure> {
+async fn seal_all(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let sealed = |failure: Failure| {
         match failure.exit {
         EXIT_SEALED if failure.message.contains("not initialized") => failure,
-        EXIT_SEALED => failure.next(
+        EXIT_SEALED => failure.with_next_step(
             "every node that answered is sealed already; name all nodes in --addr, and see whether others are open: `claviger operator status`",
         ),
         _ => failure,
@@ -432,17 +438,17 @@ async fn seal_all(settings: &Settings) -> Result<Report, Failure> {
     let client = settings.client()?;
     let answer = match client.seal_all().await {
         Err(Error::Unavailable { why: Why::NoQuorum | Why::Sealed | Why::NotFounded, .. })
-            if any_open(&client).await =>
+            if is_any_node_open(&client).await =>
         {
-            return Ok(seal_each(&client).await);
+            return Ok(seal_each_node(&client).await);
         }
         answer => answer.map_err(|error| sealed(error.into()))?,
     };
-    let left = status::not_sealed(&client).await;
+    let left = status::wait_for_nodes_to_seal(&client).await;
     let json =
         json!({ "seal_epoch": answer.seal_epoch, "revision": answer.revision, "not_sealed": left.as_ref().ok() });
     let exit = if left.as_ref().is_ok_and(|left| left.is_empty()) { 0 } else { EXIT_FAILED };
-    let told = match left {
+    let text = match left {
         Ok(left) if left.is_empty() => "every node is sealed".to_owned(),
         Ok(left) => {
             let one = |node: &u64| {
@@ -452,24 +458,26 @@ async fn seal_all(settings: &Settings) -> Result<Report, Failure> {
             };
             left.iter().map(one).collect::<Vec<_>>().join("\n")
         }
-        Err(why) => format!("every node was told to seal itself, but it is unknown whether all have: {}", why.message),
+        Err(error) => {
+            format!("every node was told to seal itself, but it is unknown whether all have: {}", error.message)
+        }
     };
-    Ok(Report { exit, ..Report::new(json, format!("seal epoch {}\n{told}", answer.seal_epoch)) })
+    Ok(CommandReport { exit, ..CommandReport::new(json, format!("seal epoch {}\n{text}", answer.seal_epoch)) })
 }
 
-async fn any_open(client: &Client) -> bool {
-    Status::gather_own(client).await.is_ok_and(|status| !status.open_nodes().is_empty())
+async fn is_any_node_open(client: &Client) -> bool {
+    GatheredStatus::gather_seal_statuses(client).await.is_ok_and(|status| !status.open_nodes().is_empty())
 }
 
 /// Without a majority the cluster cannot be sealed as a whole, but each node that answers can.
-async fn seal_each(client: &Client) -> Report {
+async fn seal_each_node(client: &Client) -> CommandReport {
     let (mut sealed, mut left) = (Vec::new(), Vec::new());
     // Call all nodes concurrently: one that hangs must not delay the others.
     let all = client.each().into_iter().map(|(endpoint, node)| async move { (endpoint, node.seal_node().await) });
     for (endpoint, answer) in join_all(all).await {
         match answer {
             Ok(_) | Err(Error::Unavailable { why: Why::Sealed, .. }) => sealed.push(endpoint.to_string()),
-            Err(why) => left.push((endpoint.to_string(), why.to_string())),
+            Err(error) => left.push((endpoint.to_string(), error.to_string())),
         }
     }
     let addresses: Vec<&String> = left.iter().map(|(endpoint, _)| endpoint).collect();
@@ -477,64 +485,65 @@ async fn seal_each(client: &Client) -> Report {
         json!({ "seal_epoch": null, "not_sealed": null, "sealed_addresses": sealed, "other_addresses": addresses });
     let mut text = "No majority of the nodes can be reached, so each node was sealed by itself.\n".to_owned();
     text += &sealed.iter().map(|node| format!("{node} is sealed\n")).collect::<String>();
-    for (node, why) in &left {
-        text += &format!("{node} may still hold the keys: stop its process ({why})\n");
+    for (node, error) in &left {
+        text += &format!("{node} may still hold the keys: stop its process ({error})\n");
     }
     text += "Nodes that are not in --addr may hold the keys, too. Seal the cluster again when most nodes answer.";
-    Report { exit: EXIT_FAILED, ..Report::new(json, text) }
+    CommandReport { exit: EXIT_FAILED, ..CommandReport::new(json, text) }
 }
 
-async fn rotate_root(settings: &Settings) -> Result<Report, Failure> {
-    let answer = settings.patient_client()?.rotate_root().await?;
+async fn rotate_root(settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let answer = settings.client_for_slow_calls()?.rotate_root().await?;
     let json = json!({ "root": answer.root, "revision": answer.revision });
-    Ok(Report::new(json, format!("root key {} has replaced the previous one", answer.root)))
+    Ok(CommandReport::new(json, format!("root key {} has replaced the previous one", answer.root)))
 }
 
-async fn seal_one(settings: &Settings) -> Result<Report, Failure> {
+async fn seal_one_node(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let nodes = settings.client()?.each();
     let [(endpoint, node)] = &nodes[..] else {
-        return Err(Failure::new("which node?").next("name one with --addr HOST:PORT, or all with --all"));
+        return Err(Failure::new("which node?").with_next_step("name one with --addr HOST:PORT, or all with --all"));
     };
     node.seal_node().await?;
-    Ok(Report::new(json!({ "sealed": endpoint.to_string() }), format!("{endpoint} is sealed")))
+    Ok(CommandReport::new(json!({ "sealed": endpoint.to_string() }), format!("{endpoint} is sealed")))
 }
 
 /// Only the leader can hand over the leadership: try each address until one accepts.
-async fn transfer_leader(settings: &Settings) -> Result<Report, Failure> {
-    let (mut said, mut last) = (Vec::new(), Failure::new("no node was asked"));
+async fn transfer_leader(settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (mut messages, mut last) = (Vec::new(), Failure::new("no node was asked"));
     let client = settings.client()?;
     // All at once first: one after another, each silent node would cost its own timeout.
-    for ((endpoint, node), (_, reached)) in client.each().into_iter().zip(status::ask_each(&client).await) {
+    for ((endpoint, node), (_, reached)) in client.each().into_iter().zip(status::fetch_each_seal_status(&client).await)
+    {
         let outcome = match reached {
             Ok(_) => node.transfer_leader().await,
             Err(error) => Err(error),
         };
         match outcome {
             Ok(_) => {
-                return Ok(Report::new(
+                return Ok(CommandReport::new(
                     json!({ "asked": endpoint.to_string() }),
                     format!("{endpoint} hands the leadership over"),
                 ));
             }
-            Err(error) if elsewhere(&error) => {
+            Err(error) if should_try_next_node(&error) => {
                 // One of these nodes may be the leader, so report the errors of all.
-                let one = named(&endpoint, error.into());
-                said.push(one.message.clone());
-                last = Failure { message: said.join("; "), ..one };
+                let one = with_endpoint(&endpoint, error.into());
+                messages.push(one.message.clone());
+                last = Failure { message: messages.join("; "), ..one };
             }
-            Err(error) => return Err(named(&endpoint, error.into())),
+            Err(error) => return Err(with_endpoint(&endpoint, error.into())),
         }
     }
-    Err(last.next("name all nodes in --addr: only the leader can hand over, and not while it is sealed"))
+    Err(last.with_next_step("name all nodes in --addr: only the leader can hand over, and not while it is sealed"))
 }
 
-fn elsewhere(error: &Error) -> bool {
+fn should_try_next_node(error: &Error) -> bool {
     match error {
         Error::Refused { .. } | Error::Unavailable { .. } => true,
         Error::Denied { .. } | Error::Broken { .. } | Error::Config(_) => false,
     }
 }
 
-fn named(endpoint: &Endpoint, failure: Failure) -> Failure {
+fn with_endpoint(endpoint: &Endpoint, failure: Failure) -> Failure {
     Failure { message: format!("{endpoint}: {}", failure.message), ..failure }
 }

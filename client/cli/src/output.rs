@@ -9,7 +9,7 @@ use std::io::{BufRead, ErrorKind, IsTerminal, Write};
 /// How to answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Format {
+pub enum OutputFormat {
     /// For people. May change.
     #[default]
     Table,
@@ -19,7 +19,7 @@ pub enum Format {
     Csv,
 }
 
-pub struct Report {
+pub struct CommandReport {
     /// For programs. Null if the output is not JSON by nature: a ciphertext, or a completion script.
     pub json: Value,
     /// For people.
@@ -28,43 +28,43 @@ pub struct Report {
     pub exit: u8,
 }
 
-impl Report {
+impl CommandReport {
     /// The result of a command that has succeeded.
     pub fn new(json: Value, text: impl Into<String>) -> Self {
-        Report { json, text: text.into(), exit: 0 }
+        CommandReport { json, text: text.into(), exit: 0 }
     }
 
     /// The result of a command that has written its output already.
     pub fn silent() -> Self {
-        Report::new(Value::Null, "")
+        CommandReport::new(Value::Null, "")
     }
 }
 
-pub struct Out {
-    format: Format,
+pub struct Printer {
+    format: OutputFormat,
 }
 
-impl Out {
-    pub fn new(format: Format) -> Self {
-        Out { format }
+impl Printer {
+    pub fn new(format: OutputFormat) -> Self {
+        Printer { format }
     }
 
     /// Prints a report. It is no error if the reader closes the pipe early (`| head`).
-    pub fn show(&self, report: &Report) -> Result<(), Failure> {
+    pub fn print(&self, report: &CommandReport) -> Result<(), Failure> {
         let text = match self.format {
-            Format::Table | Format::Csv if report.text.is_empty() => return Ok(()),
-            Format::Json if report.json.is_null() => return raw(report.text.as_bytes()),
-            Format::Table | Format::Csv => format!("{}\n", report.text.trim_end()),
-            Format::Json => format!("{}\n", report.json),
+            OutputFormat::Table | OutputFormat::Csv if report.text.is_empty() => return Ok(()),
+            OutputFormat::Json if report.json.is_null() => return write_stdout(report.text.as_bytes()),
+            OutputFormat::Table | OutputFormat::Csv => format!("{}\n", report.text.trim_end()),
+            OutputFormat::Json => format!("{}\n", report.json),
         };
-        raw(text.as_bytes())
+        write_stdout(text.as_bytes())
     }
 
     /// Prints a line of progress, for people only.
-    pub fn progress(&self, line: &str) -> Result<(), Failure> {
+    pub fn print_progress(&self, line: &str) -> Result<(), Failure> {
         match self.format {
-            Format::Table => raw(format!("{line}\n").as_bytes()),
-            Format::Json | Format::Csv => Ok(()),
+            OutputFormat::Table => write_stdout(format!("{line}\n").as_bytes()),
+            OutputFormat::Json | OutputFormat::Csv => Ok(()),
         }
     }
 }
@@ -75,7 +75,7 @@ pub fn warn(line: &str) {
 }
 
 /// Asks a person, who must type yes. None without a terminal: programs are never asked.
-pub fn confirm(question: &str) -> Option<bool> {
+pub fn prompt_yes_or_no(question: &str) -> Option<bool> {
     let (stdin, mut stderr) = (std::io::stdin(), std::io::stderr());
     if !stdin.is_terminal() || !stderr.is_terminal() {
         return None;
@@ -87,29 +87,29 @@ pub fn confirm(question: &str) -> Option<bool> {
 }
 
 /// Writes bytes to standard output. It is no error if the reader closes the pipe early.
-pub fn raw(bytes: &[u8]) -> Result<(), Failure> {
-    match write(bytes) {
-        Err(e) if e.kind() != ErrorKind::BrokenPipe => Err(unwritten(&e)),
+pub fn write_stdout(bytes: &[u8]) -> Result<(), Failure> {
+    match write_and_flush(bytes) {
+        Err(e) if e.kind() != ErrorKind::BrokenPipe => Err(stdout_error(&e)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
 /// Writes bytes to standard output, and fails unless all are written: for output that is useless in part.
-pub fn whole(bytes: &[u8]) -> Result<(), Failure> {
-    write(bytes).map_err(|e| unwritten(&e).next("the output is incomplete: delete it"))
+pub fn write_stdout_strict(bytes: &[u8]) -> Result<(), Failure> {
+    write_and_flush(bytes).map_err(|e| stdout_error(&e).with_next_step("the output is incomplete: delete it"))
 }
 
-fn write(bytes: &[u8]) -> std::io::Result<()> {
+fn write_and_flush(bytes: &[u8]) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     out.write_all(bytes).and_then(|()| out.flush())
 }
 
-fn unwritten(why: &std::io::Error) -> Failure {
-    Failure::new(format!("the standard output: {why}"))
+fn stdout_error(error: &std::io::Error) -> Failure {
+    Failure::new(format!("the standard output: {error}"))
 }
 
 /// Pads the columns to equal width, except the last one.
-pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+pub fn format_table(head: &[&str], rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = head.iter().map(|h| h.chars().count()).collect();
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {
@@ -130,11 +130,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_stand_under_each_other() {
+    fn table_columns_are_aligned() {
         let rows = [
             vec!["a".to_owned(), "long name".to_owned(), "x".to_owned()],
             vec!["bb".into(), "n".into(), String::new()],
         ];
-        assert_eq!(table(&["id", "name", "y"], &rows), "id  name       y\na   long name  x\nbb  n");
+        assert_eq!(format_table(&["id", "name", "y"], &rows), "id  name       y\na   long name  x\nbb  n");
     }
 }

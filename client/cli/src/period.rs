@@ -23,12 +23,12 @@ pub fn parse_or_never(text: &str) -> Result<Duration, String> {
 }
 
 /// In the largest unit that divides it: "90 days".
-pub fn text(period: Duration) -> String {
+pub fn to_text(period: Duration) -> String {
     let (_, word, unit) = UNITS.into_iter().find(|(.., unit)| period.seconds % unit == 0).unwrap_or(UNITS[3]);
     format!("{} {word}{}", period.seconds / unit, if period.seconds == unit { "" } else { "s" })
 }
 
-pub fn seconds(period: Option<Duration>) -> Option<i64> {
+pub fn to_seconds(period: Option<Duration>) -> Option<i64> {
     period.map(|period| period.seconds)
 }
 
@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn a_number_alone_means_days() {
-        let shown = ["90", "90d", "24h", "36h", "5s", "never"].map(|typed| text(parse_or_never(typed).unwrap()));
+        let shown = ["90", "90d", "24h", "36h", "5s", "never"].map(|typed| to_text(parse_or_never(typed).unwrap()));
         assert_eq!(shown, ["90 days", "90 days", "1 day", "36 hours", "5 seconds", "0 days"]);
         assert!(["", "d", "-1", "1.5", "3m", "never", "99999999999"].iter().all(|typed| parse(typed).is_err()));
     }

@@ -2,9 +2,9 @@
 
 use claviger_core::drbg::Fresh;
 
-pub fn fresh<const N: usize>() -> Fresh<N> {
+pub fn fresh_bytes<const N: usize>() -> Fresh<N> {
     let mut bytes = [0; N];
     let generator = rustls::crypto::aws_lc_rs::default_provider().secure_random;
     generator.fill(&mut bytes).expect("the system has randomness");
-    Fresh::drawn(bytes)
+    Fresh::from_entropy(bytes)
 }

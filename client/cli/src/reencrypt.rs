@@ -1,14 +1,14 @@
 //! `claviger reencrypt`: encrypts ciphertexts again, with the newest version of their key or with another key. Takes
 //! one message, or many files in place.
 
-use crate::ciphertext::recognize;
-use crate::crypt::{CIPHERTEXT_BYTES_MAX, Job};
-use crate::display::counted;
+use crate::ciphertext::check_is_ciphertext;
+use crate::crypt::{CIPHERTEXT_BYTES_MAX, CryptArgs};
+use crate::display::pluralize;
 use crate::failure::Failure;
-use crate::files::{self, Readers};
-use crate::key::pair;
-use crate::output::Report;
-use crate::settings::Settings;
+use crate::files::{self, ReadableBy};
+use crate::key::parse_pair;
+use crate::output::CommandReport;
+use crate::settings::CliSettings;
 use clap::Args;
 use claviger_client::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, Client, Each, v1};
 use serde_json::json;
@@ -37,17 +37,17 @@ const TOO_LONG: &str = "is longer than 64 KiB and 128 bytes; decrypt it and encr
 /// What to encrypt again.
 #[derive(Args)]
 #[command(disable_version_flag = true)]
-pub struct ReEncrypt {
+pub struct ReEncryptArgs {
     /// Only for RSA keys: the version that encrypted [default: the primary one].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
     #[command(flatten)]
-    job: Job,
+    job: CryptArgs,
     /// The key to encrypt with [default: the same].
     #[arg(long, value_name = "KEY")]
     to: Option<String>,
     /// A pair of the new context, which replaces the old one; may be repeated.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     new_context: Vec<(String, String)>,
     /// Give the new ciphertext no context.
     #[arg(long, conflicts_with = "new_context")]
@@ -58,7 +58,7 @@ pub struct ReEncrypt {
 }
 
 /// Options that are the same for every file.
-struct Ask {
+struct ReEncryptOptions {
     name: String,
     version: u32,
     destination: String,
@@ -68,48 +68,48 @@ struct Ask {
 
 /// The files of one call.
 #[derive(Default)]
-struct Load {
+struct FileBatch {
     paths: Vec<PathBuf>,
     ciphertexts: Vec<Vec<u8>>,
     bytes: usize,
 }
 
 #[derive(Default)]
-struct Progress {
+struct ReEncryptProgress {
     done: usize,
-    left: Vec<String>,
+    failures: Vec<String>,
 }
 
-pub async fn run(verb: ReEncrypt, settings: &Settings) -> Result<Report, Failure> {
-    let ask = Ask::of(&verb, settings)?;
-    if !verb.in_place.is_empty() {
-        return in_place(&ask, verb.in_place, &settings.client()?).await;
+pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let options = ReEncryptOptions::from_args(&args, settings)?;
+    if !args.in_place.is_empty() {
+        return reencrypt_in_place(&options, args.in_place, &settings.client()?).await;
     }
-    verb.job.refuse_terminal()?;
-    verb.job.check_output(true)?;
+    args.job.refuse_terminal_output()?;
+    args.job.check_output(true)?;
     let client = settings.client()?;
-    let (source, ciphertext) = verb.job.ciphertext(&client, &ask.name).await?;
+    let (source, ciphertext) = args.job.open_ciphertext(&client, &options.name).await?;
     if ciphertext.len() > CIPHERTEXT_BYTES_MAX {
         return Err(Failure::new(format!("{}: {TOO_LONG}", source.name)));
     }
-    let answer = client.re_encrypt_with(ask.about(ciphertext.to_vec())).await?;
-    verb.job.output_ciphertext(&answer.ciphertext)
+    let answer = client.re_encrypt_with(options.to_request(ciphertext.to_vec())).await?;
+    args.job.write_ciphertext(&answer.ciphertext)
 }
 
-impl Ask {
-    fn of(verb: &ReEncrypt, settings: &Settings) -> Result<Ask, Failure> {
-        let destination = verb.to.as_ref().map(|to| settings.key_name(to)).transpose()?;
-        let replaced = verb.no_context || !verb.new_context.is_empty();
-        Ok(Ask {
-            name: verb.job.key(settings)?,
+impl ReEncryptOptions {
+    fn from_args(args: &ReEncryptArgs, settings: &CliSettings) -> Result<ReEncryptOptions, Failure> {
+        let destination = args.to.as_ref().map(|to| settings.key_name(to)).transpose()?;
+        let replaced = args.no_context || !args.new_context.is_empty();
+        Ok(ReEncryptOptions {
+            name: args.job.key_name(settings)?,
             destination: destination.map(|name| name.to_string()).unwrap_or_default(),
-            version: verb.version.unwrap_or(0),
-            context: pairs(&verb.job.context),
-            new_context: replaced.then(|| v1::EncryptionContext { pairs: pairs(&verb.new_context) }),
+            version: args.version.unwrap_or(0),
+            context: to_context_pairs(&args.job.context),
+            new_context: replaced.then(|| v1::EncryptionContext { pairs: to_context_pairs(&args.new_context) }),
         })
     }
 
-    fn about(&self, ciphertext: Vec<u8>) -> v1::ReEncryptRequest {
+    fn to_request(&self, ciphertext: Vec<u8>) -> v1::ReEncryptRequest {
         v1::ReEncryptRequest {
             source_version: self.version,
             name: self.name.clone(),
@@ -122,87 +122,101 @@ impl Ask {
     }
 }
 
-pub fn pairs(given: &[(String, String)]) -> Vec<v1::ContextPair> {
+pub fn to_context_pairs(given: &[(String, String)]) -> Vec<v1::ContextPair> {
     given.iter().map(|(name, value)| v1::ContextPair { name: name.clone(), value: value.clone() }).collect()
 }
 
-async fn in_place(ask: &Ask, paths: Vec<PathBuf>, client: &Client) -> Result<Report, Failure> {
-    let (all, mut progress, mut load) = (paths.len(), Progress::default(), Load::default());
+async fn reencrypt_in_place(
+    options: &ReEncryptOptions,
+    paths: Vec<PathBuf>,
+    client: &Client,
+) -> Result<CommandReport, Failure> {
+    let (all, mut progress, mut batch) = (paths.len(), ReEncryptProgress::default(), FileBatch::default());
     for path in paths {
         match files::read(&path, CIPHERTEXT_BYTES_MAX) {
             Ok(ciphertext) => {
-                if let Err(why) = recognize(&path.display().to_string(), &ciphertext) {
-                    progress.left.push(why.message);
+                if let Err(error) = check_is_ciphertext(&path.display().to_string(), &ciphertext) {
+                    progress.failures.push(error.message);
                     continue;
                 }
-                if !load.has_room(ciphertext.len()) {
-                    send(ask, std::mem::take(&mut load), client, &mut progress).await?;
+                if !batch.has_room(ciphertext.len()) {
+                    reencrypt_batch(options, std::mem::take(&mut batch), client, &mut progress).await?;
                 }
-                load.take(path, ciphertext.to_vec());
+                batch.push(path, ciphertext.to_vec());
             }
-            Err(why) if why.message.contains("is longer than") => {
-                progress.left.push(files::at(&path, TOO_LONG).message)
+            Err(error) if error.message.contains("is longer than") => {
+                progress.failures.push(files::file_error(&path, TOO_LONG).message)
             }
-            Err(why) => progress.left.push(why.message),
+            Err(error) => progress.failures.push(error.message),
         }
     }
-    send(ask, load, client, &mut progress).await?;
-    progress.report(all)
+    reencrypt_batch(options, batch, client, &mut progress).await?;
+    progress.into_report(all)
 }
 
 /// Re-encrypts the files of one call. An error of the whole call ends the command: the next call would fail, too.
-async fn send(ask: &Ask, load: Load, client: &Client, progress: &mut Progress) -> Result<(), Failure> {
-    if load.paths.is_empty() {
+async fn reencrypt_batch(
+    options: &ReEncryptOptions,
+    batch: FileBatch,
+    client: &Client,
+    progress: &mut ReEncryptProgress,
+) -> Result<(), Failure> {
+    if batch.paths.is_empty() {
         return Ok(());
     }
-    let requests = load.ciphertexts.into_iter().map(|ciphertext| ask.about(ciphertext)).collect();
+    let requests = batch.ciphertexts.into_iter().map(|ciphertext| options.to_request(ciphertext)).collect();
     let each = client.re_encrypt_batch(requests).await.map_err(|error| {
         let failure = Failure::from(error);
-        Failure { message: format!("{} ({} done before)", failure.message, counted(progress.done, "file")), ..failure }
+        Failure {
+            message: format!("{} ({} done before)", failure.message, pluralize(progress.done, "file")),
+            ..failure
+        }
     })?;
-    progress.write(&load.paths, each);
+    progress.write_results(&batch.paths, each);
     Ok(())
 }
 
-impl Load {
+impl FileBatch {
     fn has_room(&self, bytes: usize) -> bool {
         self.paths.len() < BATCH_ITEMS_MAX && self.bytes + bytes <= BATCH_BYTES_MAX
     }
 
-    fn take(&mut self, path: PathBuf, ciphertext: Vec<u8>) {
+    fn push(&mut self, path: PathBuf, ciphertext: Vec<u8>) {
         self.bytes += ciphertext.len();
         self.paths.push(path);
         self.ciphertexts.push(ciphertext);
     }
 }
 
-impl Progress {
-    fn write(&mut self, paths: &[PathBuf], each: Each<v1::ReEncryptResponse>) {
+impl ReEncryptProgress {
+    fn write_results(&mut self, paths: &[PathBuf], each: Each<v1::ReEncryptResponse>) {
         for (path, answer) in paths.iter().zip(each) {
-            let written = answer.map_err(|error| files::at(path, error)).and_then(|new| replace(path, &new.ciphertext));
+            let written = answer
+                .map_err(|error| files::file_error(path, error))
+                .and_then(|new| replace_keeping_privacy(path, &new.ciphertext));
             match written {
                 Ok(()) => self.done += 1,
-                Err(why) => self.left.push(why.message),
+                Err(error) => self.failures.push(error.message),
             }
         }
     }
 
-    fn report(self, all: usize) -> Result<Report, Failure> {
-        if self.left.is_empty() {
-            return Ok(Report::new(json!({ "files": all }), format!("{} re-encrypted", counted(all, "file"))));
+    fn into_report(self, all: usize) -> Result<CommandReport, Failure> {
+        if self.failures.is_empty() {
+            return Ok(CommandReport::new(json!({ "files": all }), format!("{} re-encrypted", pluralize(all, "file"))));
         }
-        let left = self.left.join("\n  ");
-        let are = if self.left.len() == 1 { "is" } else { "are" };
-        let message = format!("{} of {} {are} unchanged:\n  {left}", self.left.len(), counted(all, "file"));
+        let left = self.failures.join("\n  ");
+        let are = if self.failures.len() == 1 { "is" } else { "are" };
+        let message = format!("{} of {} {are} unchanged:\n  {left}", self.failures.len(), pluralize(all, "file"));
         let others = if self.done == 0 { "" } else { "; the others are done" };
         Err(Failure::new(message)
-            .next(format!("correct these errors, and give the command again for these files{others}")))
+            .with_next_step(format!("correct these errors, and give the command again for these files{others}")))
     }
 }
 
 /// A file that only its owner can read stays private.
-fn replace(path: &Path, ciphertext: &[u8]) -> Result<(), Failure> {
-    let mode = std::fs::metadata(path).map_err(|e| files::at(path, e))?.permissions().mode();
-    let readers = if mode & 0o077 == 0 { Readers::Owner } else { Readers::Anyone };
-    files::replace(path, ciphertext, readers)
+fn replace_keeping_privacy(path: &Path, ciphertext: &[u8]) -> Result<(), Failure> {
+    let mode = std::fs::metadata(path).map_err(|e| files::file_error(path, e))?.permissions().mode();
+    let readers = if mode & 0o077 == 0 { ReadableBy::Owner } else { ReadableBy::Anyone };
+    files::write_atomically(path, ciphertext, readers)
 }

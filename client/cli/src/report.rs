@@ -4,25 +4,25 @@ mod access;
 mod activity;
 mod continuity;
 mod custody;
+mod evidence_line;
 mod facts;
 mod keys;
-mod line;
 mod logging;
 mod organisation;
 pub mod page;
 
-use crate::audit::search::instant;
+use crate::audit::search::parse_time;
 use crate::clock;
-use crate::display::{to_the_second, unix_ms};
+use crate::display::{format_unix_seconds, to_unix_ms};
 use crate::failure::Failure;
-use crate::files::{self, Readers};
-use crate::output::{Out, Report};
-use crate::settings::Settings;
+use crate::files::{self, ReadableBy};
+use crate::output::{CommandReport, Printer};
+use crate::settings::CliSettings;
 use clap::Args;
 use claviger_client::Client;
 use claviger_core::time::UnixMs;
-use facts::Facts;
-use line::Line;
+use evidence_line::EvidenceLine;
+use facts::ClusterFacts;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -42,7 +42,7 @@ const SCOPE: &str = "This is evidence that the cluster can give of itself. It do
 
 /// Which period, and where to.
 #[derive(Args)]
-pub struct Options {
+pub struct ReportArgs {
     /// Also write the whole report to this file, as a page that prints well.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
@@ -55,81 +55,84 @@ pub struct Options {
 }
 
 /// A whole report.
-pub struct Evidence {
+pub struct EvidenceReport {
     cluster: String,
     lineage: String,
     made_by: String,
     since: UnixMs,
-    made: UnixMs,
+    created: UnixMs,
     /// Why audit records of members are missing; empty if none are.
     incomplete: Vec<String>,
-    areas: Vec<(&'static str, Vec<Line>)>,
+    areas: Vec<(&'static str, Vec<EvidenceLine>)>,
 }
 
-pub async fn run(ask: &Options, settings: &Settings, out: &Out) -> Result<Report, Failure> {
-    ask.html.as_deref().map_or(Ok(()), |path| files::refuse_existing(&[path], ask.force))?;
-    let (evidence, complete) = Evidence::gather(&settings.client()?, &ask.since).await?;
-    let mut text = evidence.text();
-    if let Some(path) = &ask.html {
+pub async fn run(args: &ReportArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
+    args.html.as_deref().map_or(Ok(()), |path| files::refuse_existing(&[path], args.force))?;
+    let (evidence, complete) = EvidenceReport::gather(&settings.client()?, &args.since).await?;
+    let mut text = evidence.to_text();
+    if let Some(path) = &args.html {
         // It names people and keys.
-        files::replace(path, page::document(&evidence).as_bytes(), Readers::Owner)?;
+        files::write_atomically(path, page::render_document(&evidence).as_bytes(), ReadableBy::Owner)?;
         text += &format!("\nwritten to {}", path.display());
     }
-    out.show(&Report::new(evidence.json(), text))?;
-    complete.map(|()| Report::silent())
+    out.print(&CommandReport::new(evidence.to_json(), text))?;
+    complete.map(|()| CommandReport::silent())
 }
 
-impl Evidence {
+impl EvidenceReport {
     /// Also returns whether the audit records of all members were read.
-    pub async fn gather(client: &Client, since: &str) -> Result<(Evidence, Result<(), Failure>), Failure> {
-        let made = clock::now();
+    pub async fn gather(client: &Client, since: &str) -> Result<(EvidenceReport, Result<(), Failure>), Failure> {
+        let created = clock::now();
         if since.ends_with('m') {
             crate::output::warn(&format!(
                 "--since {since} means minutes, not months; for a longer period give days, such as 180d"
             ));
         }
-        let since = unix_ms(Some(&instant(since, "--since", made)?));
-        if since >= made {
-            return Err(Failure::new(format!("--since must be in the past; it is {made} now")));
+        let since = to_unix_ms(Some(&parse_time(since, "--since", created)?));
+        if since >= created {
+            return Err(Failure::new(format!("--since must be in the past; it is {created} now")));
         }
-        let facts = Facts::gather(client, since, made).await?;
+        let facts = ClusterFacts::gather(client, since, created).await?;
         let areas = vec![
-            ("Access", access::lines(&facts)),
-            ("Custody of the root key", custody::lines(&facts)),
-            ("Keys", keys::lines(&facts)),
-            ("Audit log", logging::lines(&facts)),
-            ("Continuity", continuity::lines(&facts)),
-            ("Your organisation", organisation::lines()),
+            ("Access", access::evidence_lines(&facts)),
+            ("Custody of the root key", custody::evidence_lines(&facts)),
+            ("Keys", keys::evidence_lines(&facts)),
+            ("Audit log", logging::evidence_lines(&facts)),
+            ("Continuity", continuity::evidence_lines(&facts)),
+            ("Your organisation", organisation::evidence_lines()),
         ];
         let (cluster, lineage) = (facts.seal.cluster, hex::encode(facts.seal.lineage));
-        let (made_by, complete) = (client.identity().to_owned(), facts.uncovered.check());
-        Ok((Evidence { cluster, lineage, made_by, since, made, incomplete: facts.uncovered.missing, areas }, complete))
+        let (made_by, complete) = (client.identity().to_owned(), facts.gaps.check_complete());
+        Ok((
+            EvidenceReport { cluster, lineage, made_by, since, created, incomplete: facts.gaps.missing, areas },
+            complete,
+        ))
     }
 
-    fn lines(&self) -> impl Iterator<Item = &Line> {
+    fn lines(&self) -> impl Iterator<Item = &EvidenceLine> {
         self.areas.iter().flat_map(|(_, lines)| lines)
     }
 
-    fn period(&self) -> String {
-        format!("{} to {}", to_the_second(self.since), to_the_second(self.made))
+    fn period_text(&self) -> String {
+        format!("{} to {}", format_unix_seconds(self.since), format_unix_seconds(self.created))
     }
 
-    fn json(&self) -> Value {
-        let lines = self.areas.iter().flat_map(|(area, lines)| lines.iter().map(|line| line.json(area)));
+    fn to_json(&self) -> Value {
+        let lines = self.areas.iter().flat_map(|(area, lines)| lines.iter().map(|line| line.to_json(area)));
         json!({
             "cluster": self.cluster, "lineage": self.lineage, "made_by": self.made_by, "since": self.since.to_string(),
-            "time": self.made.to_string(), "scope": SCOPE, "incomplete": self.incomplete,
-            "standards": line::STANDARDS.iter().map(|(id, name)| (id.to_string(), json!(name))).collect::<Value>(),
+            "time": self.created.to_string(), "scope": SCOPE, "incomplete": self.incomplete,
+            "standards": evidence_line::STANDARDS.iter().map(|(id, name)| (id.to_string(), json!(name))).collect::<Value>(),
             "lines": lines.collect::<Vec<_>>(),
         })
     }
 
-    fn text(&self) -> String {
-        let mut text = format!("cluster {}, {}\n{SCOPE}\n", self.cluster, self.period());
+    fn to_text(&self) -> String {
+        let mut text = format!("cluster {}, {}\n{SCOPE}\n", self.cluster, self.period_text());
         for (area, lines) in &self.areas {
             text += &format!("\n{area}\n");
             for line in lines {
-                text += &format!("  {:<13}  {}\n", line.status.word(), line.title);
+                text += &format!("  {:<13}  {}\n", line.status.label(), line.title);
                 let commands = line.commands.iter().map(|command| format!("$ {command}"));
                 text.extend(
                     [line.finding.clone()].into_iter().chain(commands).map(|more| format!("{:17}{more}\n", "")),

@@ -3,16 +3,16 @@
 mod progress;
 
 use crate::clock;
-use crate::custody::{self, Opened, Private, Spares};
-use crate::display::{aloud, is_named, left, names};
+use crate::cluster_proof::VerifiedCluster;
+use crate::custodian_files::{self, CustodianPrivateKeys, DecryptedShare, SparesArgs};
+use crate::dealt_shares;
+use crate::display::{format_time_left, group_digits, join_short_names, matches_typed_digest};
 use crate::failure::Failure;
-use crate::files::at;
-use crate::known_clusters::{KnownCluster, Trust};
-use crate::offer::bearer;
-use crate::output::{Out, Report, confirm, warn};
-use crate::proof::VerifiedCluster;
-use crate::settings::Settings;
-use crate::shares;
+use crate::files::file_error;
+use crate::offer_share::check_caller_is_holder;
+use crate::output::{CommandReport, Printer, prompt_yes_or_no, warn};
+use crate::rollback_check::{ProvenClusterState, RollbackArgs};
+use crate::settings::CliSettings;
 use crate::status;
 use clap::Args;
 use claviger_client::{Client, Error, v1};
@@ -21,7 +21,7 @@ use claviger_core::custody::resharing::Resharing;
 use claviger_core::custody::share::ShareContext;
 use claviger_core::member_list::Custodians;
 use claviger_core::name::{Identity, Lineage};
-use progress::Reader;
+use progress::Audience;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -70,7 +70,7 @@ Examples:
 
 /// What becomes of new shares that are on their way already.
 #[derive(Args, Clone, Copy)]
-pub struct Anew {
+pub struct DiscardArgs {
     /// Deal new shares although earlier new ones are not in force yet. The earlier ones become worthless, and everybody
     /// must prove the newest ones.
     #[arg(long)]
@@ -79,9 +79,9 @@ pub struct Anew {
 
 /// New shares for those who hold one.
 #[derive(Args)]
-pub struct Refresh {
+pub struct RefreshArgs {
     #[command(flatten)]
-    anew: Anew,
+    anew: DiscardArgs,
     /// The folder for the new share files; created if it is missing.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
@@ -89,9 +89,9 @@ pub struct Refresh {
 
 /// New shares for whoever is named.
 #[derive(Args)]
-pub struct Rekey {
+pub struct RekeyArgs {
     #[command(flatten)]
-    anew: Anew,
+    anew: DiscardArgs,
     /// How many shares open the cluster from then on: 2 up to the number of custodians.
     #[arg(long, value_name = "N")]
     threshold: u32,
@@ -99,7 +99,7 @@ pub struct Rekey {
     #[arg(long = "custodian", value_name = "FILE", required = true)]
     custodians: Vec<PathBuf>,
     #[command(flatten)]
-    spares: Spares,
+    spares: SparesArgs,
     /// The folder for the new share files; created if it is missing.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
@@ -107,7 +107,7 @@ pub struct Rekey {
 
 /// New shares that were dealt.
 #[derive(Args)]
-pub struct Dealt {
+pub struct ResharingArgs {
     /// Let the new shares replace the old ones without this holder's proof. Repeat it for each holder who has not
     /// proven theirs. Only for a cluster whose old shares are gone.
     #[arg(long, value_name = "URI")]
@@ -116,7 +116,7 @@ pub struct Dealt {
 
 /// Shares that sign.
 #[derive(Args)]
-pub struct Accept {
+pub struct AcceptArgs {
     /// The new share file, the old one, or both.
     #[arg(value_name = "SHARE_FILE", required = true, num_args = 1..=2)]
     shares: Vec<PathBuf>,
@@ -128,205 +128,226 @@ pub struct Accept {
     #[arg(long, value_name = "DIGEST")]
     resharing: Option<String>,
     #[command(flatten)]
-    trust: Trust,
+    trust: RollbackArgs,
 }
 
 /// Deals new shares to the present holders.
-pub async fn refresh(ask: &Refresh, settings: &Settings) -> Result<Report, Failure> {
-    shares::prepare(&ask.out, &[])?;
-    begin(v1::BeginResharingRequest::default(), ask.anew, &ask.out, settings).await
+pub async fn refresh(args: &RefreshArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    dealt_shares::prepare_output_folder(&args.out, &[])?;
+    begin_resharing(v1::BeginResharingRequest::default(), args.anew, &args.out, settings).await
 }
 
 /// Deals new shares to the custodians that the user names.
-pub async fn rekey(ask: &Rekey, settings: &Settings) -> Result<Report, Failure> {
-    let custodians = custody::read_custodians(&ask.custodians, ask.threshold, ask.spares)?;
-    shares::prepare(&ask.out, &custodians.iter().map(|keys| &keys.identity).collect::<Vec<_>>())?;
-    let custodians = custodians.iter().map(custody::wire).collect();
-    let (threshold, few_spares) = (ask.threshold, ask.spares.few_spares);
-    begin(v1::BeginResharingRequest { threshold, custodians, few_spares }, ask.anew, &ask.out, settings).await
+pub async fn rekey(args: &RekeyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let custodians = custodian_files::read_custodians(&args.custodians, args.threshold, args.spares)?;
+    dealt_shares::prepare_output_folder(&args.out, &custodians.iter().map(|keys| &keys.identity).collect::<Vec<_>>())?;
+    let custodians = custodians.iter().map(custodian_files::keys_to_proto).collect();
+    let (threshold, few_spares) = (args.threshold, args.spares.few_spares);
+    begin_resharing(v1::BeginResharingRequest { threshold, custodians, few_spares }, args.anew, &args.out, settings)
+        .await
 }
 
-async fn begin(
-    ask: v1::BeginResharingRequest,
-    anew: Anew,
+async fn begin_resharing(
+    request: v1::BeginResharingRequest,
+    discard_args: DiscardArgs,
     folder: &Path,
-    settings: &Settings,
-) -> Result<Report, Failure> {
+    settings: &CliSettings,
+) -> Result<CommandReport, Failure> {
     let client = settings.client()?;
-    let there = match client.resharing().await {
+    let pending = match client.resharing().await {
         Ok(answer) => answer.resharing,
-        Err(error) if is_none(&error) => None,
+        Err(error) if is_no_resharing_error(&error) => None,
         // New shares may have been dealt already, and custodians may have signed for them: stop here.
         Err(error) => return Err(error.into()),
     };
-    match there {
-        Some(there) if anew.discard => may_discard(&there, confirm)?,
-        Some(there) if is_over(&read(&there)?) => {
+    match pending {
+        Some(pending) if discard_args.discard => confirm_discard(&pending, prompt_yes_or_no)?,
+        Some(pending) if has_expired(&parse_resharing(&pending)?) => {
             return Err(Failure::new(
                 "new shares were dealt earlier, and enough holders agreed to them, but they have expired",
             )
-            .next("`claviger operator resharing` shows them, and says when to discard them"));
+            .with_next_step("`claviger operator resharing` shows them, and says when to discard them"));
         }
-        Some(there) => {
-            let when = progress::until(&there);
+        Some(pending) => {
+            let when = progress::describe_remaining_steps(&pending);
             return Err(Failure::new(format!("new shares were dealt already: they replace the old ones when {when}"))
-                .next("`claviger operator resharing` shows them; --discard deals others, and makes these worthless"));
+                .with_next_step(
+                    "`claviger operator resharing` shows them; --discard deals others, and makes these worthless",
+                ));
         }
         None => {}
     }
-    let answer = client.begin_resharing(ask).await?;
-    let said = answer.resharing.unwrap_or_default();
-    let resharing = read(&said)?;
+    let answer = client.begin_resharing(request).await?;
+    let state = answer.resharing.unwrap_or_default();
+    let resharing = parse_resharing(&state)?;
     let holders: Vec<&Identity> = resharing.next.holders.iter().map(|holder| &holder.keys.identity).collect();
-    let written = shares::store(folder, &answer.shares, &holders, &resharing.lineage.0)?;
-    let (shown, digest) = (shown(&resharing), resharing.digest());
+    let written = dealt_shares::write_share_files(folder, &answer.shares, &holders, &resharing.lineage.0)?;
+    let (description, digest) = (describe_resharing(&resharing), resharing.digest());
     let how = format!(
         "new share files, one for each holder to take away:{}\n\
          with a new and an old share: claviger custodian accept NEW_SHARE_FILE OLD_SHARE_FILE --identity FILE --resharing {digest}\n\
          with a new share alone:      claviger custodian accept NEW_SHARE_FILE --identity FILE\n\
          with an old share alone:     claviger custodian accept OLD_SHARE_FILE --identity FILE --resharing {digest}\n\
          Everybody must KEEP their old share until all new ones are proven: `claviger operator resharing` shows who is missing.",
-        shares::listed(&written)
+        dealt_shares::format_paths(&written)
     );
-    let json = json!({ "resharing": shown.json, "shares": written, "progress": progress::json(&said) });
-    Ok(Report::new(json, format!("{}\n{how}", shown.text)))
+    let json = json!({ "resharing": description.json, "shares": written, "progress": progress::to_json(&state) });
+    Ok(CommandReport::new(json, format!("{}\n{how}", description.text)))
 }
 
 /// Asks before new shares are discarded. The next ones count only if enough holders sign with their old shares. If
 /// those are lost, the shares discarded here are the last that can open the cluster.
-fn may_discard(there: &v1::Resharing, ask: impl FnOnce(&str) -> Option<bool>) -> Result<(), Failure> {
-    let Some(lost) = progress::discarded(there) else { return Ok(()) };
+fn confirm_discard(pending: &v1::Resharing, prompt: impl FnOnce(&str) -> Option<bool>) -> Result<(), Failure> {
+    let Some(lost) = progress::describe_discard_loss(pending) else { return Ok(()) };
     warn(&format!("this discards the new shares that were dealt already: {lost}"));
     let holders: Vec<String> =
-        there.agreed.iter().map(|one| one.identity.clone()).chain(there.missing.clone()).collect();
+        pending.agreed.iter().map(|one| one.identity.clone()).chain(pending.missing.clone()).collect();
     let question = format!(
         "The next ones count only if {} of {} still have their OLD share and sign with it. Have you asked them, and do they?",
-        there.threshold,
-        names(&holders)
+        pending.threshold,
+        join_short_names(&holders)
     );
-    match ask(&question) {
+    match prompt(&question) {
         Some(false) => Err(Failure::new(
             "nothing has changed: the new shares that were dealt already may be the last that can open the cluster",
         )
-        .next("`claviger operator resharing` says what they wait for; deploy/runbooks/shares-lost.md says what to do")),
+        .with_next_step(
+            "`claviger operator resharing` says what they wait for; deploy/runbooks/shares-lost.md says what to do",
+        )),
         Some(true) | None => Ok(()),
     }
 }
 
 /// True if no more proofs are accepted, by this machine's clock.
-fn is_over(resharing: &Resharing) -> bool {
+fn has_expired(resharing: &Resharing) -> bool {
     resharing.expires <= clock::now()
 }
 
 /// Shows the progress of new shares. With `--without`, puts them in force although these holders have not proven theirs.
-pub async fn show(ask: &Dealt, settings: &Settings) -> Result<Report, Failure> {
-    let client = settings.patient_client()?;
-    let answer = client.resharing().await.map_err(none)?;
-    let Known { resharing, .. } = known(&answer, None)?;
-    let (mut said, shown) = (answer.resharing.unwrap_or_default(), shown(&resharing));
-    let reader = if is_over(&resharing) { Reader::TooLate } else { Reader::Operator };
-    let mut text = shown.text;
-    if !ask.without.is_empty() {
-        let without: Vec<String> = ask.without.iter().map(Identity::to_string).collect();
+pub async fn show_resharing(args: &ResharingArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let client = settings.client_for_slow_calls()?;
+    let answer = client.resharing().await.map_err(resharing_failure)?;
+    let VerifiedResharing { resharing, .. } = verify_resharing(&answer, None)?;
+    let (mut state, description) = (answer.resharing.unwrap_or_default(), describe_resharing(&resharing));
+    let reader = if has_expired(&resharing) { Audience::TooLate } else { Audience::Operator };
+    let mut text = description.text;
+    if !args.without.is_empty() {
+        let without: Vec<String> = args.without.iter().map(Identity::to_string).collect();
         text = format!(
             "{} never proved their new share: deal new ones to everybody now, before one more is lost (`claviger operator refresh`, `rekey`)",
-            names(&without)
+            join_short_names(&without)
         );
         client.finish_resharing_without(resharing.digest().to_bytes(), without).await?;
-        said.done = true;
+        state.done = true;
     }
-    let json = json!({ "resharing": shown.json, "progress": progress::json(&said) });
-    Ok(Report::new(json, format!("{text}\n{}", progress::text(&said, reader))))
+    let json = json!({ "resharing": description.json, "progress": progress::to_json(&state) });
+    Ok(CommandReport::new(json, format!("{text}\n{}", progress::to_text(&state, reader))))
 }
 
-pub async fn accept(ask: &Accept, settings: &Settings, out: &Out) -> Result<Report, Failure> {
-    let private = custody::read_private(&ask.identity)?;
-    let opened = ask.shares.iter().map(|path| Ok((path.as_path(), custody::open_share(path, &private)?)));
+pub async fn accept_new_shares(
+    args: &AcceptArgs,
+    settings: &CliSettings,
+    out: &Printer,
+) -> Result<CommandReport, Failure> {
+    let private = custodian_files::read_private(&args.identity)?;
+    let opened = args.shares.iter().map(|path| Ok((path.as_path(), custodian_files::open_share(path, &private)?)));
     let opened = opened.collect::<Result<Vec<_>, Failure>>()?;
     let client = settings.client()?;
     for (_, opened) in &opened {
-        bearer(&client, opened)?;
+        check_caller_is_holder(&client, opened)?;
     }
     let answer = match client.resharing().await {
         Ok(answer) => answer,
-        Err(error) => return over(error, &opened, &client).await,
+        Err(error) => return report_no_resharing(error, &opened, &client).await,
     };
-    let known = known(&answer, opened.first().map(|(_, opened)| opened.file.context.lineage()))?;
-    known.stand.compare(&ask.identity, ask.trust, None)?;
-    let (shown, parts) = (shown(&known.resharing), known.parts(&opened)?);
-    if let Some(new) = parts.new {
-        known.is_meant_for(new, &private)?;
+    let verified = verify_resharing(&answer, opened.first().map(|(_, opened)| opened.file.context.lineage()))?;
+    verified.cluster_state.check_rollback_and_save(&args.identity, args.trust, None)?;
+    let (description, given) = (describe_resharing(&verified.resharing), verified.classify_shares(&opened)?);
+    if let Some(new) = given.new {
+        verified.check_dealt_to(new, &private)?;
     }
-    let named = ask.resharing.as_deref().map(|named| known.is_named(named)).transpose()?.is_some();
-    if parts.old.is_some() && !named {
+    let named = args.resharing.as_deref().map(|named| verified.check_typed_digest(named)).transpose()?.is_some();
+    if given.old.is_some() && !named {
         let how = "nothing is signed yet. If all of this is right, and the operator reads out the same digest, give the command again with \
                    --resharing DIGEST";
-        return Ok(Report::new(json!({ "resharing": shown.json, "signed": false }), format!("{}\n{how}", shown.text)));
+        return Ok(CommandReport::new(
+            json!({ "resharing": description.json, "signed": false }),
+            format!("{}\n{how}", description.text),
+        ));
     }
-    out.progress(&shown.text)?;
-    let said = match client.consent_to_resharing(known.signed_with(&private, &parts)).await {
+    out.print_progress(&description.text)?;
+    let state = match client.consent_to_resharing(verified.build_consent_request(&private, &given)).await {
         Ok(answer) => answer.resharing.unwrap_or_default(),
-        Err(error) => return over(error, &opened, &client).await,
+        Err(error) => return report_no_resharing(error, &opened, &client).await,
     };
-    let json = json!({ "resharing": shown.json, "signed": true, "progress": progress::json(&said) });
-    let holds = known.custodians.holders.iter().any(|holder| holder.keys.identity == private.keys.identity);
-    let reader = if holds { Reader::Holder } else { Reader::NewHolder };
-    let agree = if parts.old.is_none() { progress::agree(&said, &private.keys.identity.to_string()) } else { "" };
-    Ok(Report::new(json, format!("signed\n{}{agree}", progress::text(&said, reader))))
+    let json = json!({ "resharing": description.json, "signed": true, "progress": progress::to_json(&state) });
+    let holds = verified.custodians.holders.iter().any(|holder| holder.keys.identity == private.keys.identity);
+    let reader = if holds { Audience::Holder } else { Audience::NewHolder };
+    let agree =
+        if given.old.is_none() { progress::consent_reminder(&state, &private.keys.identity.to_string()) } else { "" };
+    Ok(CommandReport::new(json, format!("signed\n{}{agree}", progress::to_text(&state, reader))))
 }
 
 /// If no new shares are under way, the node's error is `no_ceremony`.
-fn is_none(error: &Error) -> bool {
+fn is_no_resharing_error(error: &Error) -> bool {
     matches!(error, Error::Refused { reason, .. } if reason == "no_ceremony")
 }
 
-fn none(error: Error) -> Failure {
-    if !is_none(&error) {
+fn resharing_failure(error: Error) -> Failure {
+    if !is_no_resharing_error(&error) {
         return error.into();
     }
     Failure::new("no new shares wait for signatures: they are in force already, were discarded, or have expired")
-        .next("each custodian sees which of their files counts: `claviger custodian verify SHARE_FILE --identity FILE --online`")
+        .with_next_step("each custodian sees which of their files counts: `claviger custodian verify SHARE_FILE --identity FILE --online`")
 }
 
 /// No new shares wait for signatures. That is a success if one of the given shares opens the cluster now, else an error.
-async fn over(error: Error, brought: &[(&Path, Opened)], client: &Client) -> Result<Report, Failure> {
-    let held = if is_none(&error) { status::held(client).await?.share } else { None };
-    let counts =
-        |(_, opened): &&(&Path, Opened)| held.as_ref().is_some_and(|held| held.checksum[..] == opened.file.checksum.0);
-    match brought.iter().find(counts) {
+async fn report_no_resharing(
+    error: Error,
+    given_files: &[(&Path, DecryptedShare)],
+    client: &Client,
+) -> Result<CommandReport, Failure> {
+    let held = if is_no_resharing_error(&error) { status::fetch_caller_share(client).await?.share } else { None };
+    let counts = |(_, opened): &&(&Path, DecryptedShare)| {
+        held.as_ref().is_some_and(|held| held.checksum[..] == opened.file.checksum.0)
+    };
+    match given_files.iter().find(counts) {
         Some((path, _)) => {
             let text = format!("you have nothing left to sign: {} opens the cluster now", path.display());
-            Ok(Report::new(json!({ "signed": false, "counts": path }), text))
+            Ok(CommandReport::new(json!({ "signed": false, "counts": path }), text))
         }
-        None => Err(none(error)),
+        None => Err(resharing_failure(error)),
     }
 }
 
-fn read(said: &v1::Resharing) -> Result<Resharing, Failure> {
-    Resharing::from_bytes(&said.resharing)
+fn parse_resharing(state: &v1::Resharing) -> Result<Resharing, Failure> {
+    Resharing::from_bytes(&state.resharing)
         .map_err(|_| Failure::new("this release cannot read what the node says of new shares"))
 }
 
 /// New shares, verified with the node's proof.
-struct Known {
+struct VerifiedResharing {
     resharing: Resharing,
     /// The holders of the shares that open the cluster now.
     custodians: Custodians,
-    stand: KnownCluster,
+    cluster_state: ProvenClusterState,
 }
 
 /// The share files that a custodian has given.
-struct Parts<'a> {
-    new: Option<&'a Opened>,
-    old: Option<&'a Opened>,
+struct GivenShares<'a> {
+    new: Option<&'a DecryptedShare>,
+    old: Option<&'a DecryptedShare>,
 }
 
 /// Verifies a node's answer with the config chain, and the chain with the lineage in the share file.
-fn known(answer: &v1::GetResharingResponse, lineage: Option<&Lineage>) -> Result<Known, Failure> {
-    let resharing = read(&answer.resharing.clone().unwrap_or_default())?;
-    let proven = VerifiedCluster::read(answer.proof.as_ref())
+fn verify_resharing(
+    answer: &v1::GetResharingResponse,
+    lineage: Option<&Lineage>,
+) -> Result<VerifiedResharing, Failure> {
+    let resharing = parse_resharing(&answer.resharing.clone().unwrap_or_default())?;
+    let cluster = VerifiedCluster::from_proof(answer.proof.as_ref())
         .ok_or_else(|| Failure::new("nothing is signed: the node sent no valid proof of its cluster's state"))?;
-    let strange = || {
+    let mismatch = || {
         Failure::new(
             "nothing is signed: the new shares would replace other shares than those that open this cluster now",
         )
@@ -335,97 +356,102 @@ fn known(answer: &v1::GetResharingResponse, lineage: Option<&Lineage>) -> Result
         return Err(Failure::new(
             "nothing is signed: your share belongs to another cluster than the nodes that were asked",
         )
-        .next("keep it, and name the nodes of its own cluster: --addr"));
+        .with_next_step("keep it, and name the nodes of its own cluster: --addr"));
     }
-    let head = proven.chain.head().map(|link| &link.header).ok_or_else(strange)?;
-    let custodians = proven.present_custodians(&answer.custodians).ok_or_else(strange)?;
+    let head = cluster.chain.head().map(|signed_config| &signed_config.config).ok_or_else(mismatch)?;
+    let custodians = cluster.current_custodians(&answer.custodians).ok_or_else(mismatch)?;
     let ours = lineage.is_none_or(|lineage| *lineage == resharing.lineage)
         && (resharing.lineage, resharing.generation) == (head.lineage, head.generation)
         && custodians.epoch.checked_add(1) == Some(resharing.next.epoch);
-    let stand = proven.stand().filter(|_| ours).ok_or_else(strange)?;
-    Ok(Known { resharing, custodians, stand })
+    let cluster_state = cluster.proven_state().filter(|_| ours).ok_or_else(mismatch)?;
+    Ok(VerifiedResharing { resharing, custodians, cluster_state })
 }
 
-impl Known {
+impl VerifiedResharing {
     /// Tells new shares from old ones by their content, not by their file names.
-    fn parts<'a>(&self, brought: &'a [(&Path, Opened)]) -> Result<Parts<'a>, Failure> {
-        let mut parts = Parts { new: None, old: None };
-        for (path, opened) in brought {
+    fn classify_shares<'a>(&self, given_files: &'a [(&Path, DecryptedShare)]) -> Result<GivenShares<'a>, Failure> {
+        let mut given = GivenShares { new: None, old: None };
+        for (path, opened) in given_files {
             let fits = |custodians: &Custodians| {
-                let context = ShareContext::of(self.resharing.lineage, custodians);
-                context.is_ok_and(|context| opened.share.check(&context, &custodians.holders).is_ok())
+                let context = ShareContext::from_custodians(self.resharing.lineage, custodians);
+                context.is_ok_and(|context| opened.share.verify_digest(&context, &custodians.holders).is_ok())
             };
             let place = match (fits(&self.resharing.next), fits(&self.custodians)) {
-                (true, _) => &mut parts.new,
-                (false, true) => &mut parts.old,
+                (true, _) => &mut given.new,
+                (false, true) => &mut given.old,
                 (false, false) => {
-                    let why = "is neither the share that opens the cluster now nor the newest one that was dealt";
+                    let message = "is neither the share that opens the cluster now nor the newest one that was dealt";
                     let next = "ask the administrator for the newest file; `claviger operator resharing` shows what was dealt last";
-                    return Err(at(path, why).next(next));
+                    return Err(file_error(path, message).with_next_step(next));
                 }
             };
             if place.replace(opened).is_some() {
-                return Err(at(path, "holds the same share as the other file"));
+                return Err(file_error(path, "holds the same share as the other file"));
             }
         }
-        Ok(parts)
+        Ok(given)
     }
 
     /// Signs with the new share, which proves that the custodian has it, and with the old share, which agrees to the new ones.
-    fn signed_with(&self, private: &Private, parts: &Parts<'_>) -> v1::ConsentToResharingRequest {
+    fn build_consent_request(
+        &self,
+        private: &CustodianPrivateKeys,
+        given: &GivenShares<'_>,
+    ) -> v1::ConsentToResharingRequest {
         let digest = self.resharing.digest();
-        let [proof, consent] = [parts.new, parts.old].map(|share| share.map(|opened| private.agree(&digest, opened)));
+        let [proof, consent] =
+            [given.new, given.old].map(|share| share.map(|opened| private.sign_consent(&digest, opened)));
         v1::ConsentToResharingRequest { resharing: digest.to_bytes().into(), proof, consent, ..Default::default() }
     }
 
     /// Refuses a new share that was first encrypted to other keys. The person who has new shares dealt names these
     /// keys: with keys of their own they could read the share, and encrypt it again to its holder. Only the holder can
     /// notice that, and the new shares do not count without the holder's proof.
-    fn is_meant_for(&self, new: &Opened, private: &Private) -> Result<(), Failure> {
+    fn check_dealt_to(&self, new: &DecryptedShare, private: &CustodianPrivateKeys) -> Result<(), Failure> {
         let holder = self.resharing.next.holders.iter().find(|holder| holder.index == new.share.index());
-        if custody::is_meant(holder.map(|holder| &holder.keys), private) {
+        if custodian_files::is_dealt_to(holder.map(|holder| &holder.keys), private) {
             return Ok(());
         }
         Err(Failure::new(
             "nothing is signed: your new share was first encrypted to another person's keys, so that person can have \
              read it",
         )
-        .next(
+        .with_next_step(
             "tell the other custodians, and ask for new shares (`claviger operator rekey`), dealt to public files that \
              you have all checked",
         ))
     }
 
     /// Custodians sign only the new shares whose digest the operator has read out.
-    fn is_named(&self, named: &str) -> Result<(), Failure> {
+    fn check_typed_digest(&self, typed_digest: &str) -> Result<(), Failure> {
         let digest = self.resharing.digest();
-        if is_named(&digest, named) {
+        if matches_typed_digest(&digest, typed_digest) {
             return Ok(());
         }
         // Do not show the right digest: the user would copy it instead of comparing it.
         Err(Failure::new(
             "nothing is signed: --resharing is not the digest of these new shares; it is mistyped, or names others",
         )
-        .next("have the operator read it out again: `claviger operator resharing` shows it"))
+        .with_next_step("have the operator read it out again: `claviger operator resharing` shows it"))
     }
 }
 
-struct Shown {
+struct ResharingDescription {
     json: Value,
     text: String,
 }
 
-fn shown(resharing: &Resharing) -> Shown {
+fn describe_resharing(resharing: &Resharing) -> ResharingDescription {
     let Resharing { lineage, next, expires, opener, .. } = resharing;
     let holders: Vec<String> = next.holders.iter().map(|holder| holder.keys.identity.to_string()).collect();
     let text = format!(
         "new shares  {}\n read aloud {}\nlineage     {lineage}\ndealt by    {opener}\nregion      {}, epoch {}\nuntil       {expires} ({})\n\
          opened by   any {} of\n  {}",
         resharing.digest(),
-        aloud(&resharing.digest().to_string()),
+        group_digits(&resharing.digest().to_string()),
         next.region,
         next.epoch,
-        left(*expires, clock::now()),
+        format_time_left(*expires, clock::now()),
         next.threshold,
         holders.join("\n  "),
     );
@@ -434,42 +460,43 @@ fn shown(resharing: &Resharing) -> Shown {
         "opener": opener.to_string(), "epoch": next.epoch, "threshold": next.threshold, "holders": holders,
         "expires_ms": expires.0,
     });
-    Shown { json, text }
+    ResharingDescription { json, text }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::custody::tests::{custodian, identity};
-    use claviger_core::custody::key_slot::{KeySlot, Root, SlotKek, SlotKind};
+    use crate::custodian_files::tests::{create_custodian_with_shares, identity};
+    use claviger_core::custody::key_slot::{KeySlot, RootKey, SlotKek, SlotKind};
     use claviger_core::drbg::{Drbg, Fresh};
-    use claviger_core::member_list::{CustodianKeys, Holder};
+    use claviger_core::member_list::{CustodianKeys, ShareHolder};
     use claviger_core::secret::Secret32;
     use claviger_core::time::UnixMs;
 
     /// New shares of which the second is dealt to these keys.
-    fn dealt(to: CustodianKeys, new: &Opened) -> Known {
-        let (lineage, mut drbg) = (*new.file.context.lineage(), Drbg::grow(Fresh::drawn([1; 32])));
-        let (root, slot_kek) = (Secret32::of(Fresh::drawn([2; 32])), Secret32::of(Fresh::drawn([3; 32])));
-        let slot_kek = SlotKek::static_key(slot_kek);
-        let slot = KeySlot::make(1, SlotKind::Static, &slot_kek, &Root::new(1, root), &lineage, &mut drbg);
-        let holder = |index| Holder {
+    fn resharing_dealt_to(to: CustodianKeys, new: &DecryptedShare) -> VerifiedResharing {
+        let (lineage, mut drbg) = (*new.file.context.lineage(), Drbg::from_seed(Fresh::from_entropy([1; 32])));
+        let (root, slot_kek) =
+            (Secret32::from_fresh(Fresh::from_entropy([2; 32])), Secret32::from_fresh(Fresh::from_entropy([3; 32])));
+        let slot_kek = SlotKek::from_static_key(slot_kek);
+        let slot = KeySlot::generate(1, SlotKind::Static, &slot_kek, &RootKey::new(1, root), &lineage, &mut drbg);
+        let holder = |index| ShareHolder {
             keys: CustodianKeys { identity: identity(&format!("c{index}")), ..to.clone() },
             index,
             digest: new.share.digest(),
             proof_key: new.share.proof_key(),
         };
-        let holders = vec![holder(1), Holder { keys: to.clone(), ..holder(2) }, holder(3)];
+        let holders = vec![holder(1), ShareHolder { keys: to.clone(), ..holder(2) }, holder(3)];
         let next = Custodians { region: "main".parse().unwrap(), epoch: 1, threshold: 3, holders };
         let (expires, opener) = (UnixMs(1), identity("root"));
         let resharing = Resharing { lineage, generation: 1, next: next.clone(), slot, expires, opener };
-        Known { resharing, custodians: next, stand: KnownCluster::nothing(lineage) }
+        VerifiedResharing { resharing, custodians: next, cluster_state: ProvenClusterState::empty(lineage) }
     }
 
     #[test]
     fn refuses_to_discard_new_shares_when_a_person_says_that_the_old_ones_are_gone() {
         let signer = |name| v1::Signer { identity: identity(name).to_string(), time: None };
-        let there = v1::Resharing {
+        let pending = v1::Resharing {
             proven: vec![signer("ada"), signer("ben")],
             unproven: vec![identity("cleo").to_string()],
             threshold: 2,
@@ -477,35 +504,35 @@ mod tests {
             missing: vec![identity("cleo").to_string()],
             ..Default::default()
         };
-        let refused = may_discard(&there, |question| {
+        let refused = confirm_discard(&pending, |question| {
             assert!(question.contains("2 of ada, ben and cleo still have their OLD share"), "{question}");
             Some(false)
         });
         assert!(refused.unwrap_err().message.contains("may be the last"));
-        assert_eq!(may_discard(&there, |_| Some(true)), Ok(()));
-        assert_eq!(may_discard(&there, |_| None), Ok(()), "programs are not asked");
-        let nobody = v1::Resharing { proven: Vec::new(), agreed: Vec::new(), ..there };
-        assert_eq!(may_discard(&nobody, |_| panic!("nothing is lost")), Ok(()));
+        assert_eq!(confirm_discard(&pending, |_| Some(true)), Ok(()));
+        assert_eq!(confirm_discard(&pending, |_| None), Ok(()), "programs are not asked");
+        let nobody = v1::Resharing { proven: Vec::new(), agreed: Vec::new(), ..pending };
+        assert_eq!(confirm_discard(&nobody, |_| panic!("nothing is lost")), Ok(()));
     }
 
     /// The person who has new shares dealt could name their own keys, read a share, and encrypt it again to its holder.
     #[test]
-    fn nobody_signs_with_a_share_that_was_dealt_to_other_keys() {
+    fn refuses_to_sign_with_a_share_that_was_dealt_to_other_keys() {
         let (folder, stranger) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (private_file, shares) = custodian(folder.path());
-        let private = custody::read_private(&private_file).unwrap();
+        let (private_file, shares) = create_custodian_with_shares(folder.path());
+        let private = custodian_files::read_private(&private_file).unwrap();
         let path = folder.path().join("bob.share");
         std::fs::write(&path, shares[1].to_string()).unwrap();
-        let new = custody::open_share(&path, &private).unwrap();
-        assert!(dealt(private.keys.clone(), &new).is_meant_for(&new, &private).is_ok());
-        let (_, _, theirs) = custody::keygen(identity("bob"), stranger.path(), false, None).unwrap();
+        let new = custodian_files::open_share(&path, &private).unwrap();
+        assert!(resharing_dealt_to(private.keys.clone(), &new).check_dealt_to(&new, &private).is_ok());
+        let (_, _, theirs) = custodian_files::keygen(identity("bob"), stranger.path(), false, None).unwrap();
         for keys in [
             CustodianKeys { recipient: theirs.recipient.clone(), ..private.keys.clone() },
             CustodianKeys { signing: theirs.signing, ..private.keys.clone() },
             theirs,
         ] {
-            let refused = dealt(keys, &new).is_meant_for(&new, &private);
-            assert!(refused.is_err_and(|why| why.message.contains("that person can have read it")));
+            let refused = resharing_dealt_to(keys, &new).check_dealt_to(&new, &private);
+            assert!(refused.is_err_and(|error| error.message.contains("that person can have read it")));
         }
     }
 }

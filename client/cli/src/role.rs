@@ -2,16 +2,18 @@
 
 mod rights;
 
-use crate::display::{ROLE_HEAD, ROLES, key_hash, quoted, role_json, role_row, second, time};
+use crate::display::{
+    ROLE_COLUMNS, ROLES, format_key_hash, format_timestamp, format_timestamp_seconds, role_json, role_row, shell_quote,
+};
 use crate::failure::Failure;
-use crate::files::at;
-use crate::output::{Report, table};
-use crate::settings::Settings;
+use crate::files::file_error;
+use crate::output::{CommandReport, format_table};
+use crate::settings::CliSettings;
 use crate::x509;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, v1};
 use claviger_core::name::{Identity, KeyHash};
-use claviger_core::policy::Use;
+use claviger_core::policy::GrantUse;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -59,31 +61,31 @@ const PAGE_SIZE: u32 = 256;
 
 /// What to do with roles.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum RoleVerb {
     /// Add rights to an identity.
     #[command(after_help = rights::GRANT_EXAMPLES)]
-    Grant(rights::Grant),
+    Grant(rights::GrantArgs),
     /// Remove single rights from an identity.
     #[command(after_help = rights::REVOKE_EXAMPLES)]
-    Revoke(rights::Revoke),
+    Revoke(rights::RevokeArgs),
     /// Replace all roles and rights of an identity.
     #[command(after_help = SET_EXAMPLES)]
-    Set(Set),
+    Set(RoleSetArgs),
     /// Show what an identity may do.
     #[command(after_help = GET_EXAMPLES)]
-    Get(Named),
+    Get(IdentityArgs),
     /// List all identities with their roles.
     #[command(after_help = LIST_EXAMPLES)]
     List,
     /// Remove all roles and rights of an identity.
     #[command(after_help = DELETE_EXAMPLES)]
-    Delete(Named),
+    Delete(IdentityArgs),
     /// Refuse a certificate.
     #[command(after_help = DENY_EXAMPLES)]
-    Deny(Hash),
+    Deny(KeyHashArgs),
     /// Accept a refused certificate again.
     #[command(after_help = ALLOW_EXAMPLES)]
-    Allow(Hash),
+    Allow(KeyHashArgs),
     /// List the refused certificates: their key hashes, who denied them, and when.
     #[command(after_help = DENIED_EXAMPLES)]
     Denied,
@@ -91,7 +93,7 @@ pub enum Verb {
 
 /// One identity.
 #[derive(Args)]
-pub struct Named {
+pub struct IdentityArgs {
     /// The identity.
     #[arg(value_name = "URI")]
     identity: String,
@@ -99,7 +101,7 @@ pub struct Named {
 
 /// Rights to give.
 #[derive(Args)]
-pub struct Set {
+pub struct RoleSetArgs {
     /// The identity.
     #[arg(value_name = "URI")]
     identity: String,
@@ -110,7 +112,7 @@ pub struct Set {
     #[arg(long = "grant", value_name = "KEY=USES")]
     grants: Vec<String>,
     /// Rights to the KMIP objects of a tenant: create, use, export, destroy; may be repeated.
-    #[arg(long, value_name = "TENANT=RIGHTS", value_parser = object_rights)]
+    #[arg(long, value_name = "TENANT=RIGHTS", value_parser = parse_object_rights)]
     objects: Vec<String>,
     /// Remove the custodian's role even from a person who holds a share.
     #[arg(long)]
@@ -120,7 +122,7 @@ pub struct Set {
 /// One certificate's key.
 #[derive(Args)]
 #[group(id = "which", required = true, multiple = false)]
-pub struct Hash {
+pub struct KeyHashArgs {
     /// The key hash, 64 hexadecimal digits.
     #[arg(value_name = "KEY_HASH")]
     key_hash: Option<String>,
@@ -129,117 +131,125 @@ pub struct Hash {
     file: Option<PathBuf>,
 }
 
-pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
+pub async fn run(verb: RoleVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     match verb {
-        Verb::Set(ask) => {
-            let role = role(&ask, settings)?;
-            rights::replace(&settings.client()?, role, ask.drop_custodian).await
+        RoleVerb::Set(args) => {
+            let role = role_from_args(&args, settings)?;
+            rights::replace_rights(&settings.client()?, role, args.drop_custodian).await
         }
-        Verb::Grant(ask) => rights::give(&ask, settings).await,
-        Verb::Revoke(ask) => rights::take(&ask, settings).await,
-        Verb::Get(ask) => {
-            let answer = settings.client()?.get_role(&identity(&ask.identity)?).await?;
-            shown(answer.role, answer.revision)
+        RoleVerb::Grant(args) => rights::grant_rights(&args, settings).await,
+        RoleVerb::Revoke(args) => rights::revoke_rights(&args, settings).await,
+        RoleVerb::Get(args) => {
+            let answer = settings.client()?.get_role(&parse_identity(&args.identity)?).await?;
+            role_report(answer.role, answer.revision)
         }
-        Verb::List => list(settings).await,
-        Verb::Delete(ask) => {
-            let answer = settings.client()?.delete_role(&identity(&ask.identity)?).await?;
-            Ok(Report::new(json!({ "revision": answer.revision }), format!("{} has no rights now", ask.identity)))
+        RoleVerb::List => list(settings).await,
+        RoleVerb::Delete(args) => {
+            let answer = settings.client()?.delete_role(&parse_identity(&args.identity)?).await?;
+            Ok(CommandReport::new(
+                json!({ "revision": answer.revision }),
+                format!("{} has no rights now", args.identity),
+            ))
         }
-        Verb::Deny(ask) => {
-            let hash = hash(&ask, "deny")?;
+        RoleVerb::Deny(args) => {
+            let hash = key_hash_from_args(&args, "deny")?;
             let answer = settings.client()?.deny_certificate(hash.0).await?;
-            Ok(Report::new(
+            Ok(CommandReport::new(
                 json!({ "revision": answer.revision }),
                 format!("certificates with the key {hash} are refused"),
             ))
         }
-        Verb::Allow(ask) => {
-            let hash = hash(&ask, "allow")?;
+        RoleVerb::Allow(args) => {
+            let hash = key_hash_from_args(&args, "allow")?;
             let answer = settings.client()?.allow_certificate(hash.0).await?;
-            Ok(Report::new(
+            Ok(CommandReport::new(
                 json!({ "revision": answer.revision }),
                 format!("certificates with the key {hash} are no longer refused"),
             ))
         }
-        Verb::Denied => denied(settings).await,
+        RoleVerb::Denied => list_denied(settings).await,
     }
 }
 
-pub fn identity(text: &str) -> Result<String, Failure> {
+pub fn parse_identity(text: &str) -> Result<String, Failure> {
     let parsed: Identity = text.parse().map_err(|bad| Failure::new(format!("the identity: {bad}")))?;
     Ok(parsed.to_string())
 }
 
-fn role(ask: &Set, settings: &Settings) -> Result<v1::Role, Failure> {
-    let mut kinds = ask.kinds.iter().map(|word| kind(word)).collect::<Result<Vec<i32>, _>>()?;
-    let keys =
-        ask.grants.iter().chain(&ask.objects).map(|text| grant(text, settings)).collect::<Result<Vec<_>, _>>()?;
+fn role_from_args(args: &RoleSetArgs, settings: &CliSettings) -> Result<v1::Role, Failure> {
+    let mut kinds = args.kinds.iter().map(|word| parse_role_kind(word)).collect::<Result<Vec<i32>, _>>()?;
+    let keys = args
+        .grants
+        .iter()
+        .chain(&args.objects)
+        .map(|text| parse_key_grant(text, settings))
+        .collect::<Result<Vec<_>, _>>()?;
     if !keys.is_empty() {
         kinds.push(v1::RoleKind::KeyUser.into());
     }
     kinds.sort_unstable();
     kinds.dedup();
-    Ok(v1::Role { identity: identity(&ask.identity)?, kinds, keys, revision: 0 })
+    Ok(v1::Role { identity: parse_identity(&args.identity)?, kinds, keys, revision: 0 })
 }
 
-fn kind(word: &str) -> Result<i32, Failure> {
+fn parse_role_kind(word: &str) -> Result<i32, Failure> {
     let found = ROLES.iter().find(|(kind, known)| *known == word && *kind != v1::RoleKind::KeyUser);
     let unknown = || {
-        Failure::new("--kind is administrator, operator, custodian or auditor").next("a key user is made with --grant")
+        Failure::new("--kind is administrator, operator, custodian or auditor")
+            .with_next_step("a key user is made with --grant")
     };
     found.map(|(kind, _)| (*kind).into()).ok_or_else(unknown)
 }
 
 /// Writes `acme=create,export` as roles show it: `tenants/acme/objects/*=create,export`.
-fn object_rights(text: &str) -> Result<String, &'static str> {
-    let is_known = |word| Use::from_word(word).is_some_and(Use::is_for_objects);
+fn parse_object_rights(text: &str) -> Result<String, &'static str> {
+    let is_known = |word| GrantUse::from_label(word).is_some_and(GrantUse::is_for_objects);
     let parts = text.split_once('=').filter(|(_, rights)| rights.split(',').all(is_known));
     let (tenant, rights) = parts.ok_or("write TENANT=create,use,export,destroy with any of the four")?;
     Ok(format!("tenants/{}/objects/*={rights}", tenant.strip_prefix("tenants/").unwrap_or(tenant)))
 }
 
 /// Reads `KEY=encrypt,decrypt`.
-fn grant(text: &str, settings: &Settings) -> Result<v1::KeyGrant, Failure> {
+fn parse_key_grant(text: &str, settings: &CliSettings) -> Result<v1::KeyGrant, Failure> {
     let bad = || {
         Failure::new(format!("{text:?} gives no right to a key"))
-            .next("write KEY=encrypt, KEY=decrypt or KEY=encrypt,decrypt; for signatures KEY=sign,verify")
+            .with_next_step("write KEY=encrypt, KEY=decrypt or KEY=encrypt,decrypt; for signatures KEY=sign,verify")
     };
     let (key, uses) = text.rsplit_once('=').ok_or_else(bad)?;
-    let mut grant = v1::KeyGrant { key: granted(key, settings)?, ..Default::default() };
+    let mut grant = v1::KeyGrant { key: resolve_key_pattern(key, settings)?, ..Default::default() };
     for word in uses.split(',') {
-        let right = flag(&mut grant, Use::from_word(word).ok_or_else(bad)?);
+        let right = use_flag_mut(&mut grant, GrantUse::from_label(word).ok_or_else(bad)?);
         if std::mem::replace(right, true) {
             return Err(bad());
         }
     }
-    if allowed(&grant).any(Use::is_for_objects) && !key.ends_with("/objects/*") {
-        return Err(bad().next("for the objects of KMIP clients, write --objects TENANT=RIGHTS"));
+    if allowed_uses(&grant).any(GrantUse::is_for_objects) && !key.ends_with("/objects/*") {
+        return Err(bad().with_next_step("for the objects of KMIP clients, write --objects TENANT=RIGHTS"));
     }
     Ok(grant)
 }
 
-fn flag(grant: &mut v1::KeyGrant, usage: Use) -> &mut bool {
+fn use_flag_mut(grant: &mut v1::KeyGrant, usage: GrantUse) -> &mut bool {
     match usage {
-        Use::Encrypt => &mut grant.encrypt,
-        Use::Decrypt => &mut grant.decrypt,
-        Use::Sign => &mut grant.sign,
-        Use::Verify => &mut grant.verify,
-        Use::Manage => &mut grant.manage,
-        Use::CreateObjects => &mut grant.create_objects,
-        Use::UseObjects => &mut grant.use_objects,
-        Use::ExportObjects => &mut grant.export_objects,
-        Use::DestroyObjects => &mut grant.destroy_objects,
+        GrantUse::Encrypt => &mut grant.encrypt,
+        GrantUse::Decrypt => &mut grant.decrypt,
+        GrantUse::Sign => &mut grant.sign,
+        GrantUse::Verify => &mut grant.verify,
+        GrantUse::Manage => &mut grant.manage,
+        GrantUse::CreateObjects => &mut grant.create_objects,
+        GrantUse::UseObjects => &mut grant.use_objects,
+        GrantUse::ExportObjects => &mut grant.export_objects,
+        GrantUse::DestroyObjects => &mut grant.destroy_objects,
     }
 }
 
-pub fn allowed(grant: &v1::KeyGrant) -> impl Iterator<Item = Use> {
+pub fn allowed_uses(grant: &v1::KeyGrant) -> impl Iterator<Item = GrantUse> {
     let mut grant = grant.clone();
-    Use::ALL.iter().copied().filter(move |usage| *flag(&mut grant, *usage))
+    GrantUse::ALL.iter().copied().filter(move |usage| *use_flag_mut(&mut grant, *usage))
 }
 
 /// A key's full name, or for `*` all keys of the tenant.
-fn granted(key: &str, settings: &Settings) -> Result<String, Failure> {
+fn resolve_key_pattern(key: &str, settings: &CliSettings) -> Result<String, Failure> {
     if key == "*" {
         return Ok(format!("tenants/{}/keys/*", settings.tenant()?));
     }
@@ -255,31 +265,36 @@ fn granted(key: &str, settings: &Settings) -> Result<String, Failure> {
     }
 }
 
-fn hash(ask: &Hash, verb: &str) -> Result<KeyHash, Failure> {
-    match (&ask.key_hash, &ask.file) {
+fn key_hash_from_args(args: &KeyHashArgs, verb: &str) -> Result<KeyHash, Failure> {
+    match (&args.key_hash, &args.file) {
         (Some(text), _) => text.parse().map_err(|_| {
             // Echo the argument only if it names a file: it may be a secret that was pasted.
-            let file = if Path::new(text).is_file() { quoted(text) } else { "CERTIFICATE".into() };
+            let file = if Path::new(text).is_file() { shell_quote(text) } else { "CERTIFICATE".into() };
             Failure::new("a key hash has 64 lowercase hexadecimal digits")
-                .next(format!("to name a certificate by its file: `claviger role {verb} --file {file}`"))
+                .with_next_step(format!("to name a certificate by its file: `claviger role {verb} --file {file}`"))
         }),
         (None, Some(file)) => {
-            let caller = x509::read(file)?.into_iter().find(|facts| !facts.authority);
-            let authority =
-                || at(file, "holds only an authority's certificate").next("name the caller's own certificate");
+            let caller = x509::read_certificates(file)?.into_iter().find(|facts| !facts.authority);
+            let authority = || {
+                file_error(file, "holds only an authority's certificate")
+                    .with_next_step("name the caller's own certificate")
+            };
             Ok(caller.ok_or_else(authority)?.key_hash)
         }
         (None, None) => Err(Failure::new("give a key hash, or --file CERTIFICATE")),
     }
 }
 
-fn shown(role: Option<v1::Role>, revision: u64) -> Result<Report, Failure> {
+fn role_report(role: Option<v1::Role>, revision: u64) -> Result<CommandReport, Failure> {
     let role = role.ok_or_else(|| Failure::new("the answer holds no role"))?;
-    Ok(Report::new(json!({ "role": role_json(&role), "revision": revision }), table(&ROLE_HEAD, &[role_row(&role)])))
+    Ok(CommandReport::new(
+        json!({ "role": role_json(&role), "revision": revision }),
+        format_table(&ROLE_COLUMNS, &[role_row(&role)]),
+    ))
 }
 
 /// All roles, and the revision of the last page.
-pub async fn all(client: &Client) -> Result<(Vec<v1::Role>, u64), Failure> {
+pub async fn list_all_roles(client: &Client) -> Result<(Vec<v1::Role>, u64), Failure> {
     let mut request = v1::ListRolesRequest { page_size: PAGE_SIZE, page_token: Default::default() };
     let mut roles = Vec::new();
     loop {
@@ -292,16 +307,16 @@ pub async fn all(client: &Client) -> Result<(Vec<v1::Role>, u64), Failure> {
     }
 }
 
-async fn list(settings: &Settings) -> Result<Report, Failure> {
-    let (roles, revision) = all(&settings.client()?).await?;
+async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (roles, revision) = list_all_roles(&settings.client()?).await?;
     let mut rows: Vec<Vec<String>> = roles.iter().map(role_row).collect();
     rows.sort_unstable();
     let json = json!({ "roles": roles.iter().map(role_json).collect::<Vec<_>>(), "revision": revision });
-    Ok(Report::new(json, table(&ROLE_HEAD, &rows)))
+    Ok(CommandReport::new(json, format_table(&ROLE_COLUMNS, &rows)))
 }
 
 /// The denied certificates, oldest first, and the revision.
-pub async fn denied_certificates(client: &Client) -> Result<(Vec<v1::DeniedCertificate>, u64), Failure> {
+pub async fn fetch_denied_certificates(client: &Client) -> Result<(Vec<v1::DeniedCertificate>, u64), Failure> {
     let v1::ListDeniedCertificatesResponse { key_hashes, revision, mut certificates } =
         client.denied_certificates().await?;
     // Nodes of 0.2.0 send only the hashes.
@@ -313,32 +328,32 @@ pub async fn denied_certificates(client: &Client) -> Result<(Vec<v1::DeniedCerti
     Ok((certificates, revision))
 }
 
-pub fn denied_row(one: &v1::DeniedCertificate) -> [String; 3] {
-    [key_hash(&one.key_hash), second(one.deny_time.as_ref()), one.denied_by.clone()]
+pub fn denied_certificate_row(one: &v1::DeniedCertificate) -> [String; 3] {
+    [format_key_hash(&one.key_hash), format_timestamp_seconds(one.deny_time.as_ref()), one.denied_by.clone()]
 }
 
-async fn denied(settings: &Settings) -> Result<Report, Failure> {
-    let (all, revision) = denied_certificates(&settings.client()?).await?;
-    let hashes: Vec<String> = all.iter().map(|one| key_hash(&one.key_hash)).collect();
-    let as_json = |one: &v1::DeniedCertificate| json!({ "key_hash": key_hash(&one.key_hash), "denied_by": one.denied_by, "deny_time": time(one.deny_time.as_ref()) });
+async fn list_denied(settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (all, revision) = fetch_denied_certificates(&settings.client()?).await?;
+    let hashes: Vec<String> = all.iter().map(|one| format_key_hash(&one.key_hash)).collect();
+    let as_json = |one: &v1::DeniedCertificate| json!({ "key_hash": format_key_hash(&one.key_hash), "denied_by": one.denied_by, "deny_time": format_timestamp(one.deny_time.as_ref()) });
     let certificates: Vec<_> = all.iter().map(as_json).collect();
-    let rows: Vec<Vec<String>> = all.iter().map(|one| denied_row(one).to_vec()).collect();
+    let rows: Vec<Vec<String>> = all.iter().map(|one| denied_certificate_row(one).to_vec()).collect();
     let json = json!({ "key_hashes": hashes, "certificates": certificates, "revision": revision });
-    Ok(Report::new(json, table(&["refused key", "since", "denied by"], &rows)))
+    Ok(CommandReport::new(json, format_table(&["refused key", "since", "denied by"], &rows)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Global;
+    use crate::args::GlobalArgs;
 
     #[test]
-    fn a_grant_is_read_exactly() {
+    fn key_grant_is_parsed_strictly() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("c"), "").unwrap();
-        let global = Global { config: Some(folder.path().join("c")), ..Global::default() };
-        let settings = Settings::gather(&global).unwrap();
-        let read = |text: &str| grant(text, &settings).map(|g| (g.key, g.encrypt, g.decrypt));
+        let global = GlobalArgs { config: Some(folder.path().join("c")), ..GlobalArgs::default() };
+        let settings = CliSettings::load(&global).unwrap();
+        let read = |text: &str| parse_key_grant(text, &settings).map(|g| (g.key, g.encrypt, g.decrypt));
         assert_eq!(read("k=encrypt,decrypt").unwrap(), ("tenants/default/keys/k".into(), true, true));
         assert_eq!(read("*=decrypt").unwrap(), ("tenants/default/keys/*".into(), false, true));
         assert_eq!(read("tenants/a/keys/*=encrypt").unwrap(), ("tenants/a/keys/*".into(), true, false));

@@ -2,13 +2,13 @@
 
 pub mod sign;
 
-use crate::display::{has_role, time};
+use crate::display::{format_timestamp, has_role};
 use crate::failure::Failure;
-use crate::files::{self, at};
-use crate::output::{Report, table, warn};
+use crate::files::{self, file_error};
+use crate::output::{CommandReport, format_table, warn};
 use crate::role;
-use crate::settings::Settings;
-use crate::text;
+use crate::settings::CliSettings;
+use crate::text_encoding;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, Error, v1};
 use claviger_core::error::ConfirmationRefused;
@@ -56,17 +56,17 @@ Examples:
 
 /// Longest `.pub` file, in bytes.
 const FILE_BYTES_MAX: usize = 16 << 10;
-const MAKE_ONE: &str = "make a key with `ssh-keygen -t ed25519-sk -O verify-required -f ~/.ssh/claviger`";
+const MAKE_KEY_HINT: &str = "make a key with `ssh-keygen -t ed25519-sk -O verify-required -f ~/.ssh/claviger`";
 
 /// What to do with security keys.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum SecurityKeyVerb {
     /// List the administrators' security keys, and say whether they are required.
     #[command(after_help = LIST_EXAMPLES)]
     List,
     /// Register a security key.
     #[command(after_help = ADD_EXAMPLES)]
-    Add(NewKey),
+    Add(NewSecurityKeyArgs),
     /// Remove a security key.
     #[command(after_help = REMOVE_EXAMPLES)]
     Remove {
@@ -76,7 +76,7 @@ pub enum Verb {
     },
     /// Replace lost security keys by a new one, with the approval of custodians.
     #[command(after_help = REPLACE_EXAMPLES)]
-    Replace(NewKey),
+    Replace(NewSecurityKeyArgs),
     /// Check that your security key works.
     #[command(after_help = TEST_EXAMPLES)]
     Test,
@@ -91,7 +91,7 @@ pub enum Verb {
 
 /// A key, and who holds it.
 #[derive(Args)]
-pub struct NewKey {
+pub struct NewSecurityKeyArgs {
     /// The `.pub` file that ssh-keygen wrote.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -100,65 +100,68 @@ pub struct NewKey {
     holder: Option<String>,
 }
 
-impl NewKey {
-    fn read(&self, client: &Client) -> Result<(String, SshPublicKey), Failure> {
-        Ok((role::identity(self.holder.as_deref().unwrap_or(client.identity()))?, read_public(&self.file)?))
+impl NewSecurityKeyArgs {
+    fn read_holder_and_key(&self, client: &Client) -> Result<(String, SshPublicKey), Failure> {
+        Ok((role::parse_identity(self.holder.as_deref().unwrap_or(client.identity()))?, read_public_key(&self.file)?))
     }
 }
 
-pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
+pub async fn run(verb: SecurityKeyVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.client()?;
     let registered = |holder: &str, key: &SshPublicKey, revision: u64, what: &str| {
         let fingerprint = key.fingerprint();
         let text = format!("{fingerprint} is {what} of {holder} now");
-        Report::new(json!({ "identity": holder, "fingerprint": fingerprint, "revision": revision }), text)
+        CommandReport::new(json!({ "identity": holder, "fingerprint": fingerprint, "revision": revision }), text)
     };
     match verb {
-        Verb::List => list(&client).await,
-        Verb::Add(ask) => {
-            let (holder, key) = ask.read(&client)?;
+        SecurityKeyVerb::List => list(&client).await,
+        SecurityKeyVerb::Add(args) => {
+            let (holder, key) = args.read_holder_and_key(&client)?;
             let revision = client.add_security_key(&holder, &key.to_string()).await?.revision;
             let report = registered(&holder, &key, revision, "a security key");
             // A public key does not say whether its device asks for the PIN.
-            Ok(Report {
+            Ok(CommandReport {
                 text: report.text + "\nits holder checks it with `claviger security-key test --security-key FILE`",
                 ..report
             })
         }
-        Verb::Replace(ask) => {
-            let (holder, key) = ask.read(&client)?;
+        SecurityKeyVerb::Replace(args) => {
+            let (holder, key) = args.read_holder_and_key(&client)?;
             let answer = client.replace_security_keys(&holder, &key.to_string()).await;
             if matches!(&answer, Err(Error::Refused { reason, .. }) if reason == "unapproved") {
                 warn(&format!("custodians will ask for the fingerprint of the new key: {}", key.fingerprint()));
             }
             Ok(registered(&holder, &key, answer?.revision, "the only security key"))
         }
-        Verb::Remove { fingerprint } => remove(&client, &fingerprint).await,
-        Verb::Test => test(&client, settings).await,
-        Verb::Require { off } => require(&client, !off).await,
+        SecurityKeyVerb::Remove { fingerprint } => remove(&client, &fingerprint).await,
+        SecurityKeyVerb::Test => test_security_key(&client, settings).await,
+        SecurityKeyVerb::Require { off } => set_required(&client, !off).await,
     }
 }
 
-fn read_public(path: &Path) -> Result<SshPublicKey, Failure> {
-    let text = text::ascii(&files::read(path, FILE_BYTES_MAX)?);
+fn read_public_key(path: &Path) -> Result<SshPublicKey, Failure> {
+    let text = text_encoding::keep_ascii(&files::read(path, FILE_BYTES_MAX)?);
     if text.contains("PRIVATE KEY") {
-        return Err(at(path, "is a private key").next("name the file beside it that ends in .pub"));
+        return Err(file_error(path, "is a private key").with_next_step("name the file beside it that ends in .pub"));
     }
     if text.contains("BEGIN SSH2 PUBLIC KEY") {
-        return Err(at(path, "is in the format of RFC 4716").next("give it as <(ssh-keygen -i -f FILE)"));
+        return Err(
+            file_error(path, "is in the format of RFC 4716").with_next_step("give it as <(ssh-keygen -i -f FILE)")
+        );
     }
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let (options, key) = split_options(lines.next().unwrap_or_default());
     if lines.next().is_some() {
-        return Err(at(path, "has several lines").next("name a file with one public key on one line"));
+        return Err(file_error(path, "has several lines").with_next_step("name a file with one public key on one line"));
     }
     let key = key.parse().map_err(|_| match key.split_whitespace().next() {
-        None => at(path, "holds no public key").next(MAKE_ONE),
-        Some(kind) if kind.contains("-cert-") => {
-            at(path, "is an SSH certificate").next("name the key's own .pub file, without -cert in its name")
+        None => file_error(path, "holds no public key").with_next_step(MAKE_KEY_HINT),
+        Some(kind) if kind.contains("-cert-") => file_error(path, "is an SSH certificate")
+            .with_next_step("name the key's own .pub file, without -cert in its name"),
+        Some(kind) if kind.starts_with("sk-") => {
+            file_error(path, "is damaged or cut off").with_next_step("copy the .pub file again")
         }
-        Some(kind) if kind.starts_with("sk-") => at(path, "is damaged or cut off").next("copy the .pub file again"),
-        Some(_) => at(path, "is an ordinary SSH key, not that of a security key").next(MAKE_ONE),
+        Some(_) => file_error(path, "is an ordinary SSH key, not that of a security key").with_next_step(MAKE_KEY_HINT),
     })?;
     if !options.is_empty() {
         warn("the options in front of the key are ignored: a security key always needs its PIN and a touch");
@@ -175,7 +178,7 @@ fn split_options(line: &str) -> (&str, &str) {
 }
 
 /// The administrators who have no security key.
-pub fn without_key<'a>(roles: &'a [v1::Role], keys: &[v1::SecurityKey]) -> Vec<&'a str> {
+pub fn administrators_without_key<'a>(roles: &'a [v1::Role], keys: &[v1::SecurityKey]) -> Vec<&'a str> {
     let administrators = roles.iter().filter(|role| has_role(role, v1::RoleKind::Administrator));
     administrators
         .map(|role| role.identity.as_str())
@@ -183,13 +186,16 @@ pub fn without_key<'a>(roles: &'a [v1::Role], keys: &[v1::SecurityKey]) -> Vec<&
         .collect()
 }
 
-async fn list(client: &Client) -> Result<Report, Failure> {
-    let (answer, (roles, _)) = (client.security_keys().await?, role::all(client).await?);
-    let (since, without) = (answer.required_time.map(|since| time(Some(&since))), without_key(&roles, &answer.keys));
+async fn list(client: &Client) -> Result<CommandReport, Failure> {
+    let (answer, (roles, _)) = (client.security_keys().await?, role::list_all_roles(client).await?);
+    let (since, without) = (
+        answer.required_time.map(|since| format_timestamp(Some(&since))),
+        administrators_without_key(&roles, &answer.keys),
+    );
     let key_json = |key: &v1::SecurityKey| {
         json!({
             "identity": key.identity, "fingerprint": key.fingerprint, "public_key": key.public_key, "added_by": key.added_by,
-            "add_time": time(key.add_time.as_ref()),
+            "add_time": format_timestamp(key.add_time.as_ref()),
         })
     };
     let json = json!({
@@ -197,41 +203,53 @@ async fn list(client: &Client) -> Result<Report, Failure> {
         "administrators_without_key": without, "revision": answer.revision,
     });
     let row = |key: &v1::SecurityKey| {
-        vec![key.identity.clone(), key.fingerprint.clone(), time(key.add_time.as_ref()), key.added_by.clone()]
+        vec![
+            key.identity.clone(),
+            key.fingerprint.clone(),
+            format_timestamp(key.add_time.as_ref()),
+            key.added_by.clone(),
+        ]
     };
     let none = without.iter().map(|who| vec![(*who).to_owned(), "none".to_owned()]);
     let rows: Vec<_> = answer.keys.iter().map(row).chain(none).collect();
     let policy = since.map_or("not required".to_owned(), |since| format!("required since {since}"));
-    let rows = table(&["administrator", "security key", "added", "by"], &rows);
-    Ok(Report::new(json, format!("security keys are {policy}\n\n{rows}")))
+    let rows = format_table(&["administrator", "security key", "added", "by"], &rows);
+    Ok(CommandReport::new(json, format!("security keys are {policy}\n\n{rows}")))
 }
 
-async fn remove(client: &Client, fingerprint: &str) -> Result<Report, Failure> {
+async fn remove(client: &Client, fingerprint: &str) -> Result<CommandReport, Failure> {
     let fingerprint = &*format!("SHA256:{}", fingerprint.trim_start_matches("SHA256:"));
     let keys = client.security_keys().await?.keys;
     let key = keys.iter().find(|key| key.fingerprint == fingerprint).ok_or_else(|| {
-        Failure::new("no security key has this fingerprint").next("`claviger security-key list` shows them")
+        Failure::new("no security key has this fingerprint").with_next_step("`claviger security-key list` shows them")
     })?;
     let revision = client.remove_security_key(&key.identity, fingerprint).await?.revision;
-    Ok(Report::new(json!({ "revision": revision }), format!("{fingerprint} of {} is removed", key.identity)))
+    Ok(CommandReport::new(json!({ "revision": revision }), format!("{fingerprint} of {} is removed", key.identity)))
 }
 
-async fn test(client: &Client, settings: &Settings) -> Result<Report, Failure> {
+async fn test_security_key(client: &Client, settings: &CliSettings) -> Result<CommandReport, Failure> {
     // No confirmation begins like this.
     const MESSAGE: &str = "claviger/v1/security-key-test\n";
     let registered = client.security_keys().await?.keys;
     let own = registered.iter().filter(|key| key.identity == client.identity());
     let own: Vec<SshPublicKey> = own.filter_map(|key| key.public_key.parse().ok()).collect();
-    let signature = sign::with_ssh_keygen(settings.security_key(), MESSAGE).map_err(Failure::new)?;
-    SshPublicKey::verify_any(own.iter(), MESSAGE.as_bytes(), &signature).map_err(|why| match why {
-        ConfirmationRefused::UnknownKey => Failure::new(why.sentence()).next("`claviger security-key add FILE.pub`"),
-        ConfirmationRefused::Unreadable => Failure::new("this is not the key of a security key").next(MAKE_ONE),
-        _ => Failure::new(why.sentence()),
+    let signature = sign::sign_with_ssh_keygen(settings.security_key(), MESSAGE).map_err(Failure::new)?;
+    SshPublicKey::verify_any(own.iter(), MESSAGE.as_bytes(), &signature).map_err(|error| match error {
+        ConfirmationRefused::UnknownKey => {
+            Failure::new(error.message()).with_next_step("`claviger security-key add FILE.pub`")
+        }
+        ConfirmationRefused::Unreadable => {
+            Failure::new("this is not the key of a security key").with_next_step(MAKE_KEY_HINT)
+        }
+        _ => Failure::new(error.message()),
     })?;
-    Ok(Report::new(json!({ "works": true }), "good: this key is registered for you, and signs with PIN and touch"))
+    Ok(CommandReport::new(
+        json!({ "works": true }),
+        "good: this key is registered for you, and signs with PIN and touch",
+    ))
 }
 
-async fn require(client: &Client, required: bool) -> Result<Report, Failure> {
+async fn set_required(client: &Client, required: bool) -> Result<CommandReport, Failure> {
     let before = client.security_keys().await?;
     let revision = match before.required_time.is_some() == required {
         true => before.revision,
@@ -239,12 +257,12 @@ async fn require(client: &Client, required: bool) -> Result<Report, Failure> {
     };
     let json = json!({ "required": required, "revision": revision });
     if !required {
-        return Ok(Report::new(json, "security keys are not required"));
+        return Ok(CommandReport::new(json, "security keys are not required"));
     }
     // Any holder of an administrator's certificate could add a key before this call.
     let keys = list(client).await?.text;
     let check = "Check each key with its holder. An administrator without one can make no dangerous call.";
-    Ok(Report::new(json, format!("{keys}\n\n{check}")))
+    Ok(CommandReport::new(json, format!("{keys}\n\n{check}")))
 }
 
 #[cfg(test)]
@@ -253,21 +271,21 @@ mod tests {
 
     const KEY: &str = include_str!("../../../node/core/src/security_key/samples/ed25519.pub");
 
-    fn read(content: &[u8]) -> Result<SshPublicKey, String> {
+    fn read_key(content: &[u8]) -> Result<SshPublicKey, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, content).unwrap();
-        read_public(file.path()).map_err(|failure| failure.message)
+        read_public_key(file.path()).map_err(|failure| failure.message)
     }
 
     #[test]
-    fn reads_the_key_behind_options_and_none_from_a_comment() {
+    fn reads_the_key_after_options_but_not_from_a_comment() {
         for front in ["", "verify-required ", "# Olga\n\n", "olga@example.org\t", r#"command="echo \" ssh-rsa x",pty "#]
         {
-            for saved in text::saved_forms(&format!("{front}{KEY}")) {
-                assert_eq!(read(&saved), Ok(KEY.parse().unwrap()), "{front}");
+            for saved in text_encoding::editor_encodings(&format!("{front}{KEY}")) {
+                assert_eq!(read_key(&saved), Ok(KEY.parse().unwrap()), "{front}");
             }
         }
-        assert!(read(format!("pty ssh-ed25519 AAAA {KEY}").as_bytes()).unwrap_err().contains("ordinary SSH key"));
-        assert!(read(&KEY.as_bytes()[..60]).unwrap_err().contains("cut off"));
+        assert!(read_key(format!("pty ssh-ed25519 AAAA {KEY}").as_bytes()).unwrap_err().contains("ordinary SSH key"));
+        assert!(read_key(&KEY.as_bytes()[..60]).unwrap_err().contains("cut off"));
     }
 }

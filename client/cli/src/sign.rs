@@ -1,18 +1,18 @@
 //! `claviger sign`, `verify` and `decapsulate`.
 
-mod forms;
+mod formats;
 mod rsa_padding;
 
-pub use forms::hash_name;
+pub use formats::hash_name;
 
 use crate::confirm::confirm_at_terminal;
 use crate::failure::Failure;
-use crate::files::{self, Readers};
-use crate::key::{algorithm_of, read_public_key};
-use crate::output::Report;
-use crate::settings::Settings;
-use crate::stream::Source;
-use crate::{display, text};
+use crate::files::{self, ReadableBy};
+use crate::key::{fetch_algorithm, read_public_key};
+use crate::output::CommandReport;
+use crate::settings::CliSettings;
+use crate::stream::InputSource;
+use crate::{display, text_encoding};
 use clap::{Args, ValueEnum};
 use claviger_client::{Client, Error, v1};
 use claviger_core::algorithm::{Algorithm, Family, Purpose};
@@ -45,7 +45,7 @@ Examples:
 
 /// Data, and the key for it.
 #[derive(Args)]
-struct Signable {
+struct SignedDataArgs {
     /// The file to read; without one, or with `-`, the standard input.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
@@ -60,9 +60,9 @@ struct Signable {
 /// What to sign.
 #[derive(Args)]
 #[command(disable_version_flag = true)]
-pub struct Sign {
+pub struct SignDataArgs {
     #[command(flatten)]
-    data: Signable,
+    data: SignedDataArgs,
     /// Write the signature to this file, as `openssl` reads it; without one, it is printed in Base64.
     #[arg(long, short, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -71,11 +71,11 @@ pub struct Sign {
     version: Option<u32>,
     /// The form of the signature.
     #[arg(long, value_name = "FORMAT", default_value = "der")]
-    format: SignatureFormat,
+    format: SignatureFormatArg,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum SignatureFormat {
+enum SignatureFormatArg {
     /// As `openssl` reads it.
     Der,
     /// As in a JWT, in Base64url.
@@ -85,9 +85,9 @@ enum SignatureFormat {
 /// What to verify.
 #[derive(Args)]
 #[command(disable_version_flag = true)]
-pub struct Verify {
+pub struct VerifySignatureArgs {
     #[command(flatten)]
-    data: Signable,
+    data: SignedDataArgs,
     /// The file with the signature, in DER or as in a JWT: as bytes, in hexadecimal or Base64, or the JSON of `claviger sign`.
     #[arg(long, short, value_name = "FILE")]
     signature: PathBuf,
@@ -99,7 +99,7 @@ pub struct Verify {
 /// What to decapsulate.
 #[derive(Args)]
 #[command(disable_version_flag = true)]
-pub struct Decapsulate {
+pub struct DecapsulateArgs {
     /// The encapsulation; for ECDH the other party's public key, in PEM, DER, JWK or raw. Also in Base64 or hexadecimal.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -112,26 +112,28 @@ pub struct Decapsulate {
 }
 
 /// With `<`, the output does not hold the file's path, which differs where the signature is verified.
-const HASH_AS_DATA: &str = "sign and verify the output of `sha256sum < FILE` as the data, or use an ECDSA or RSA key";
+const HASH_AS_DATA_HINT: &str =
+    "sign and verify the output of `sha256sum < FILE` as the data, or use an ECDSA or RSA key";
 
 /// `given` is the digest itself, or names a file with it.
 async fn read_digest(given: &str, algorithm: Algorithm) -> Result<Vec<u8>, Failure> {
-    let name = display::algorithm(algorithm as i32);
+    let name = display::algorithm_label(algorithm as i32);
     let Some(hash) = algorithm.prehash() else {
         return Err(Failure::new(format!("--digest is only for ECDSA and RSA keys: {name} signs the data itself"))
-            .next(HASH_AS_DATA));
+            .with_next_step(HASH_AS_DATA_HINT));
     };
-    let wanted = forms::digest_bytes(hash);
-    let mut digest = forms::parse_digest(given);
+    let wanted = formats::digest_len(hash);
+    let mut digest = formats::parse_digest(given);
     // Many paths are also Base64.
     if given == "-" || Path::new(given).exists() {
         if given.len() == 2 * wanted && given.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Failure::new("--digest is both a digest and the name of a file")
-                .next(format!("write {}:DIGEST for the digest, or ./FILE for the file", hash_name(hash))));
+                .with_next_step(format!("write {}:DIGEST for the digest, or ./FILE for the file", hash_name(hash))));
         }
-        let content = Source::open(Some(Path::new(given)))?.head(forms::FILE_BYTES_MAX).await?;
-        let is_raw = content.len() == wanted && text::recognize(&content).is_none();
-        digest = if is_raw { Some(content.to_vec()) } else { forms::parse_digest(&text::ascii(&content)) };
+        let content = InputSource::open(Some(Path::new(given)))?.read_head(formats::FILE_BYTES_MAX).await?;
+        let is_raw = content.len() == wanted && text_encoding::to_text_if_ascii(&content).is_none();
+        digest =
+            if is_raw { Some(content.to_vec()) } else { formats::parse_digest(&text_encoding::keep_ascii(&content)) };
     }
     let found = match digest {
         Some(digest) if digest.len() == wanted => return Ok(digest),
@@ -139,35 +141,40 @@ async fn read_digest(given: &str, algorithm: Algorithm) -> Result<Vec<u8>, Failu
         _ => "is neither a digest nor a file with one digest".into(),
     };
     Err(Failure::new(format!("--digest {found}, and {name} needs a digest of {wanted} bytes"))
-        .next(format!("give the output of `{}sum FILE`", hash_name(hash))))
+        .with_next_step(format!("give the output of `{}sum FILE`", hash_name(hash))))
 }
 
-impl Signable {
+impl SignedDataArgs {
     /// With the digest of the data where the algorithm allows that, else with the data.
-    async fn request(&self, client: &Client, settings: &Settings) -> Result<(v1::SignRequest, Algorithm), Failure> {
-        let (name, mut source) = (settings.key_or_default(self.key.as_deref())?, Source::open(self.file.as_deref())?);
-        let algorithm = algorithm_of(client, &name).await?;
-        algorithm.check(Purpose::Sign).map_err(|why| Failure::new(format!("{name}: {why}")))?;
+    async fn build_sign_request(
+        &self,
+        client: &Client,
+        settings: &CliSettings,
+    ) -> Result<(v1::SignRequest, Algorithm), Failure> {
+        let (name, mut source) =
+            (settings.key_or_default(self.key.as_deref())?, InputSource::open(self.file.as_deref())?);
+        let algorithm = fetch_algorithm(client, &name).await?;
+        algorithm.check_purpose(Purpose::Sign).map_err(|error| Failure::new(format!("{name}: {error}")))?;
         if let Some(given) = &self.digest {
             let digest = Some(read_digest(given, algorithm).await?.into());
             return Ok((v1::SignRequest { name, digest, ..Default::default() }, algorithm));
         }
-        let mut piece = source.head(DATA_BYTES_MAX + 1).await?;
+        let mut piece = source.read_head(DATA_BYTES_MAX + 1).await?;
         let Some(hash) = algorithm.prehash() else {
             if piece.len() > DATA_BYTES_MAX {
                 let long = Failure::new(format!(
                     "{}: has more than 64 KiB, the most that {} signs",
                     source.name,
-                    algorithm.word()
+                    algorithm.as_str()
                 ));
-                return Err(long.next(HASH_AS_DATA));
+                return Err(long.with_next_step(HASH_AS_DATA_HINT));
             }
             return Ok((v1::SignRequest { name, data: Some(piece.to_vec().into()), ..Default::default() }, algorithm));
         };
-        let mut digest = hash.begin();
+        let mut digest = hash.new_context();
         while !piece.is_empty() {
             digest.update(&piece);
-            piece = source.head(1 << 20).await?;
+            piece = source.read_head(1 << 20).await?;
         }
         Ok((
             v1::SignRequest { name, digest: Some(digest.finish().as_ref().to_vec().into()), ..Default::default() },
@@ -176,46 +183,47 @@ impl Signable {
     }
 }
 
-pub async fn sign(ask: Sign, settings: &Settings) -> Result<Report, Failure> {
-    let out = ask.out.as_deref().filter(|out| *out != Path::new("-"));
-    let file = ask.data.file.as_deref().or(ask.data.digest.as_deref().map(Path::new));
+pub async fn sign(args: SignDataArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let out = args.out.as_deref().filter(|out| *out != Path::new("-"));
+    let file = args.data.file.as_deref().or(args.data.digest.as_deref().map(Path::new));
     match out.map(|out| (out, std::fs::metadata(out))) {
-        None => crate::crypt::check_redirection(file)?,
-        Some((out, Ok(there))) if crate::crypt::is_input(file, &there) => {
-            return Err(files::at(out, "is the file to sign, and the signature would replace it")
-                .next("name another file after -o"));
+        None => crate::crypt::check_stdout_is_not_input(file)?,
+        Some((out, Ok(existing))) if crate::crypt::is_input_file(file, &existing) => {
+            return Err(files::file_error(out, "is the file to sign, and the signature would replace it")
+                .with_next_step("name another file after -o"));
         }
-        Some((out, Ok(there))) if there.is_file() => {
+        Some((out, Ok(existing))) if existing.is_file() => {
             confirm_at_terminal(&format!("{} exists already.", out.display()), "replace it")?
         }
         Some(_) => {}
     }
     let client = settings.client()?;
-    let (request, _) = ask.data.request(&client, settings).await?;
-    let (format, encoding) = match ask.format {
-        SignatureFormat::Der => (v1::SignatureFormat::Der, BASE64),
-        SignatureFormat::Jws => (v1::SignatureFormat::Jws, BASE64URL_NOPAD),
+    let (request, _) = args.data.build_sign_request(&client, settings).await?;
+    let (format, encoding) = match args.format {
+        SignatureFormatArg::Der => (v1::SignatureFormat::Der, BASE64),
+        SignatureFormatArg::Jws => (v1::SignatureFormat::Jws, BASE64URL_NOPAD),
     };
     // Nodes of 0.2.0 have only `Sign`.
-    let signed = if ask.version.is_none() && ask.format == SignatureFormat::Der {
+    let signed = if args.version.is_none() && args.format == SignatureFormatArg::Der {
         client.sign_with(request).await?
     } else {
-        let (v1::SignRequest { name, data, digest, read }, version) = (request, ask.version.unwrap_or(0));
+        let (v1::SignRequest { name, data, digest, read }, version) = (request, args.version.unwrap_or(0));
         client.sign_version(v1::SignVersionRequest { name, data, digest, version, format: format.into(), read }).await?
     };
     let text = encoding.encode(&signed.signature);
     let json = json!({ "signature": text, "version": signed.version, "revision": signed.revision });
-    let Some(out) = out else { return Ok(Report::new(json, text)) };
-    let written = if ask.format == SignatureFormat::Jws { text.as_bytes() } else { &signed.signature[..] };
-    files::replace(out, written, Readers::Anyone)?;
-    Ok(Report::new(json, format!("{} holds the signature of version {}", out.display(), signed.version)))
+    let Some(out) = out else { return Ok(CommandReport::new(json, text)) };
+    let written = if args.format == SignatureFormatArg::Jws { text.as_bytes() } else { &signed.signature[..] };
+    files::write_atomically(out, written, ReadableBy::Anyone)?;
+    Ok(CommandReport::new(json, format!("{} holds the signature of version {}", out.display(), signed.version)))
 }
 
-pub async fn verify(ask: Verify, settings: &Settings) -> Result<Report, Failure> {
-    let (content, client) = (files::read(&ask.signature, forms::FILE_BYTES_MAX)?, settings.client()?);
-    let (v1::SignRequest { name, data, digest, read }, algorithm) = ask.data.request(&client, settings).await?;
-    let signature = forms::parse_signature(&ask.signature, &content, algorithm)?;
-    let version = ask.version.unwrap_or(0);
+pub async fn verify(args: VerifySignatureArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (content, client) = (files::read(&args.signature, formats::FILE_BYTES_MAX)?, settings.client()?);
+    let (v1::SignRequest { name, data, digest, read }, algorithm) =
+        args.data.build_sign_request(&client, settings).await?;
+    let signature = formats::parse_signature(&args.signature, &content, algorithm)?;
+    let version = args.version.unwrap_or(0);
     let request = v1::VerifyRequest { name, data, digest, signature: signature.bytes.into(), version, read };
     let answer = client.verify_with(request.clone()).await;
     if matches!(&answer, Err(Error::Refused { reason, .. }) if reason == "bad_signature") {
@@ -223,18 +231,18 @@ pub async fn verify(ask: Verify, settings: &Settings) -> Result<Report, Failure>
         if let Some(version) = signature.version
             && client.verify_with(v1::VerifyRequest { version, ..request.clone() }).await.is_ok()
         {
-            return Err(files::at(
-                &ask.signature,
+            return Err(files::file_error(
+                &args.signature,
                 format!("was signed by version {version} of the key, and not by the one that was tried"),
             )
-            .next(format!("if you trust that version, give --version {version}")));
+            .with_next_step(format!("if you trust that version, give --version {version}")));
         }
         if let Some(failure) = explain_padding(&client, &request, algorithm).await {
             return Err(failure);
         }
     }
     let good = answer?;
-    Ok(Report::new(
+    Ok(CommandReport::new(
         json!({ "version": good.version, "revision": good.revision }),
         format!("good signature of version {}", good.version),
     ))
@@ -243,17 +251,24 @@ pub async fn verify(ask: Verify, settings: &Settings) -> Result<Report, Failure>
 async fn explain_padding(client: &Client, request: &v1::VerifyRequest, algorithm: Algorithm) -> Option<Failure> {
     let Family::Rsa(scheme, _, hash) = algorithm.family() else { return None };
     let public_key = pem::parse(client.get_public_key(&request.name, request.version).await.ok()?.pem).ok()?;
-    rsa_padding::explain(scheme, hash, public_key.contents(), request.digest.as_ref()?, &request.signature)
+    rsa_padding::explain_padding_mismatch(
+        scheme,
+        hash,
+        public_key.contents(),
+        request.digest.as_ref()?,
+        &request.signature,
+    )
 }
 
 /// With the wrong version, decapsulation gives another secret and no error. So the version is never guessed.
-async fn only_version(client: &Client, name: &str) -> Result<u32, Failure> {
+async fn sole_key_version(client: &Client, name: &str) -> Result<u32, Failure> {
     let key = client.get_key(name).await?.key.unwrap_or_default();
     let decapsulates =
-        Algorithm::from_number(key.algorithm).is_none_or(|known| known.check(Purpose::Decapsulate).is_ok());
+        Algorithm::from_number(key.algorithm).is_none_or(|known| known.check_purpose(Purpose::Decapsulate).is_ok());
     if decapsulates && key.versions.len() > 1 {
-        let why = format!("{name} has {} versions, and the wrong one would give a wrong secret", key.versions.len());
-        return Err(Failure::new(why).next(format!(
+        let message =
+            format!("{name} has {} versions, and the wrong one would give a wrong secret", key.versions.len());
+        return Err(Failure::new(message).with_next_step(format!(
             "name the version whose public key the other party has used: --version N; the primary one is {}",
             key.primary_version
         )));
@@ -261,14 +276,17 @@ async fn only_version(client: &Client, name: &str) -> Result<u32, Failure> {
     Ok(key.primary_version)
 }
 
-pub async fn decapsulate(ask: Decapsulate, settings: &Settings) -> Result<Report, Failure> {
-    let (name, theirs) = (settings.key_or_default(ask.key.as_deref())?, read_public_key(&ask.file)?);
+pub async fn decapsulate(args: DecapsulateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (name, theirs) = (settings.key_or_default(args.key.as_deref())?, read_public_key(&args.file)?);
     let client = settings.client()?;
-    let version = match ask.version {
+    let version = match args.version {
         Some(version) => version,
-        None => only_version(&client, &name).await?,
+        None => sole_key_version(&client, &name).await?,
     };
     let shared = client.decapsulate(&name, version, theirs).await?;
     let text = BASE64.encode(&shared.shared_secret);
-    Ok(Report::new(json!({ "shared_secret": text, "version": shared.version, "revision": shared.revision }), text))
+    Ok(CommandReport::new(
+        json!({ "shared_secret": text, "version": shared.version, "revision": shared.revision }),
+        text,
+    ))
 }

@@ -1,16 +1,16 @@
 //! `claviger operator snapshot`: the cluster's state in an encrypted file. The shares of the same epoch open it.
 
 use crate::failure::Failure;
-use crate::files::{self, Part, Readers, Target};
-use crate::output::Report;
-use crate::settings::Settings;
+use crate::files::{self, OutputFileArgs, ReadableBy, TempFile};
+use crate::output::CommandReport;
+use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
 use claviger_client::v1;
 use claviger_core::custody::key_slot::{KeySlot, SlotKind};
-use claviger_core::lineage::Named;
-use claviger_core::member_list::Role;
+use claviger_core::lineage::LineageArg;
+use claviger_core::member_list::MemberRole;
 use claviger_core::snapshot::SnapshotChunk;
-use claviger_core::snapshot::file::{FileReader, Inspected};
+use claviger_core::snapshot::file::{SnapshotFileReader, VerifiedSnapshotFile};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -54,21 +54,21 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// What is done with a snapshot.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum SnapshotVerb {
     /// Save the state of the cluster to a file.
     #[command(after_help = SAVE_EXAMPLES)]
-    Save(Target),
+    Save(OutputFileArgs),
     /// Check a snapshot file, and show what it holds.
     #[command(after_help = INSPECT_EXAMPLES)]
-    Inspect(Inspect),
+    Inspect(SnapshotInspectArgs),
     /// Send a snapshot file to a new node, which continues from it.
     #[command(after_help = RESTORE_EXAMPLES)]
-    Restore(Restore),
+    Restore(SnapshotRestoreArgs),
 }
 
 /// Which.
 #[derive(Args)]
-pub struct Restore {
+pub struct SnapshotRestoreArgs {
     /// The snapshot file.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -76,37 +76,37 @@ pub struct Restore {
 
 /// Which.
 #[derive(Args)]
-pub struct Inspect {
+pub struct SnapshotInspectArgs {
     /// The file to read.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// The lineage of the cluster that the file must belong to: 64 hexadecimal digits, or the 25 digits that are read
     /// aloud.
     #[arg(long, value_name = "LINEAGE")]
-    lineage: Option<Named>,
+    lineage: Option<LineageArg>,
 }
 
-pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
+pub async fn run(verb: SnapshotVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     match verb {
-        Verb::Save(ask) => save(&ask, settings).await,
-        Verb::Inspect(ask) => inspect(&ask),
-        Verb::Restore(ask) => restore(&ask, settings).await,
+        SnapshotVerb::Save(args) => save(&args, settings).await,
+        SnapshotVerb::Inspect(args) => inspect(&args),
+        SnapshotVerb::Restore(args) => restore(&args, settings).await,
     }
 }
 
-async fn save(ask: &Target, settings: &Settings) -> Result<Report, Failure> {
-    ask.is_free()?;
+async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    args.check_writable()?;
     let client = settings.client()?;
     let mut pieces = client.save_snapshot().await?;
-    let (mut file, part) = Part::create(&ask.out, Readers::Owner)?;
-    let mut reader = FileReader::default();
+    let (mut file, temp_file) = TempFile::create(&args.out, ReadableBy::Owner)?;
+    let mut reader = SnapshotFileReader::default();
     while let Some(piece) = pieces.next().await? {
-        reader.feed(&piece).map_err(|broken| files::at(&ask.out, broken))?;
-        file.write_all(&piece).map_err(|e| files::at(&ask.out, e))?;
+        reader.feed(&piece).map_err(|broken| files::file_error(&args.out, broken))?;
+        file.write_all(&piece).map_err(|e| files::file_error(&args.out, e))?;
     }
-    let inspected = reader.finish().map_err(|broken| files::at(&ask.out, broken))?;
-    part.finish(&file)?;
-    let mut saved = report(&ask.out, &inspected);
+    let inspected = reader.finish().map_err(|broken| files::file_error(&args.out, broken))?;
+    temp_file.persist(&file)?;
+    let mut saved = snapshot_report(&args.out, &inspected);
     // The snapshot does not contain the addresses of the members, and a restore needs them when no node is left to ask.
     if let Ok(status) = client.newest_cluster_status().await {
         let members = status.nodes.iter().filter(|node| node.wanted() != v1::MemberRole::Retired);
@@ -120,27 +120,27 @@ async fn save(ask: &Target, settings: &Settings) -> Result<Report, Failure> {
     Ok(saved)
 }
 
-fn inspect(ask: &Inspect) -> Result<Report, Failure> {
-    let inspected = read(&ask.file)?;
-    if ask.lineage.as_ref().is_some_and(|wanted| !wanted.is(&inspected.header.lineage)) {
-        return Err(files::at(&ask.file, "it is of another cluster"));
+fn inspect(args: &SnapshotInspectArgs) -> Result<CommandReport, Failure> {
+    let inspected = read_and_verify(&args.file)?;
+    if args.lineage.as_ref().is_some_and(|wanted| !wanted.matches(&inspected.header.lineage)) {
+        return Err(files::file_error(&args.file, "it is of another cluster"));
     }
-    Ok(report(&ask.file, &inspected))
+    Ok(snapshot_report(&args.file, &inspected))
 }
 
 /// Reads the file twice: first checks it here, so that a bad file fails with the reason before the node refuses it.
-async fn restore(ask: &Restore, settings: &Settings) -> Result<Report, Failure> {
+async fn restore(args: &SnapshotRestoreArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let nodes = settings.client()?.each();
     let [(endpoint, node)] = &nodes[..] else {
-        return Err(Failure::new("which node?").next("name the new node with --addr HOST:PORT"));
+        return Err(Failure::new("which node?").with_next_step("name the new node with --addr HOST:PORT"));
     };
-    let inspected = read(&ask.file)?;
-    let file = std::fs::File::open(&ask.file).map_err(|e| files::at(&ask.file, e))?;
-    let answer = node.restore_snapshot(pieces(file)).await?;
+    let inspected = read_and_verify(&args.file)?;
+    let file = std::fs::File::open(&args.file).map_err(|e| files::file_error(&args.file, e))?;
+    let answer = node.restore_snapshot(stream_file(file)).await?;
     let (lineage, image) = (hex::encode(&answer.lineage), hex::encode(&answer.image));
-    if inspected.header.image().0[..] != answer.image[..] {
+    if inspected.header.snapshot_id().0[..] != answer.image[..] {
         return Err(Failure::new("the node has stored another snapshot than the file")
-            .next("trust neither the node nor its host"));
+            .with_next_step("trust neither the node nor its host"));
     }
     let json: Value = json!({
         "node": endpoint.to_string(), "lineage": lineage, "generation": answer.generation, "revision": answer.revision,
@@ -152,11 +152,13 @@ async fn restore(ask: &Restore, settings: &Settings) -> Result<Report, Failure> 
          or, to replace a lost cluster:  claviger operator recover --addr {endpoint}",
         answer.generation, answer.revision,
     );
-    Ok(Report::new(json, text))
+    Ok(CommandReport::new(json, text))
 }
 
 /// The bytes of a file. A read error ends the stream, like a broken connection.
-fn pieces(file: std::fs::File) -> impl futures_util::Stream<Item = std::io::Result<bytes::Bytes>> + Send + 'static {
+fn stream_file(
+    file: std::fs::File,
+) -> impl futures_util::Stream<Item = std::io::Result<bytes::Bytes>> + Send + 'static {
     futures_util::stream::unfold(Some(file), |file| async move {
         let (mut file, mut piece) = (file?, vec![0; PIECE_BYTES]);
         match file.read(&mut piece) {
@@ -171,74 +173,75 @@ fn pieces(file: std::fs::File) -> impl futures_util::Stream<Item = std::io::Resu
 }
 
 /// Reads and checks a whole snapshot.
-pub fn read(path: &Path) -> Result<Inspected, Failure> {
+pub fn read_and_verify(path: &Path) -> Result<VerifiedSnapshotFile, Failure> {
     read_chunks(path, |_| ())
 }
 
 /// Reads and checks a snapshot. `take` gets each chunk before the whole file is checked.
-pub fn read_chunks(path: &Path, mut take: impl FnMut(SnapshotChunk)) -> Result<Inspected, Failure> {
-    let mut file = std::fs::File::open(path).map_err(|e| files::at(path, e))?;
-    let (mut reader, mut piece) = (FileReader::default(), vec![0; PIECE_BYTES]);
+pub fn read_chunks(path: &Path, mut take: impl FnMut(SnapshotChunk)) -> Result<VerifiedSnapshotFile, Failure> {
+    let mut file = std::fs::File::open(path).map_err(|e| files::file_error(path, e))?;
+    let (mut reader, mut piece) = (SnapshotFileReader::default(), vec![0; PIECE_BYTES]);
     loop {
-        let count = file.read(&mut piece).map_err(|e| files::at(path, e))?;
+        let count = file.read(&mut piece).map_err(|e| files::file_error(path, e))?;
         if count == 0 {
-            return reader.finish().map_err(|broken| files::at(path, broken));
+            return reader.finish().map_err(|broken| files::file_error(path, broken));
         }
-        reader.feed(&piece[..count]).map_err(|broken| files::at(path, broken))?.into_iter().for_each(&mut take);
+        reader.feed(&piece[..count]).map_err(|broken| files::file_error(path, broken))?.into_iter().for_each(&mut take);
     }
 }
 
 /// The nodes whose HSMs open the snapshot.
-fn hsms(slots: &[KeySlot]) -> Vec<u64> {
+fn hsm_nodes(slots: &[KeySlot]) -> Vec<u64> {
     let of = |slot: &KeySlot| if let SlotKind::Hsm { node, .. } = slot.kind { Some(node.0) } else { None };
     slots.iter().filter_map(of).collect()
 }
 
 /// What opens the snapshot together with shares, or instead of them.
-fn beside_shares(slots: &[KeySlot]) -> String {
-    let nodes = hsms(slots).iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-    match (nodes.is_empty(), slots.iter().any(|slot| slot.half)) {
+fn describe_hsm_slots(slots: &[KeySlot]) -> String {
+    let nodes = hsm_nodes(slots).iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    match (nodes.is_empty(), slots.iter().any(|slot| slot.holds_half)) {
         (true, _) => String::new(),
         (false, true) => format!(", together with the HSM of one of the nodes {nodes}"),
         (false, false) => format!(", or the HSM of one of the nodes {nodes}"),
     }
 }
 
-fn report(path: &Path, inspected: &Inspected) -> Report {
-    let Inspected { header, progress, chain, custodians, slots, records, node, .. } = inspected;
+fn snapshot_report(path: &Path, inspected: &VerifiedSnapshotFile) -> CommandReport {
+    let VerifiedSnapshotFile { header, progress, chain, custodians, slots, records, node, .. } = inspected;
     let name = |pick: fn(&claviger_core::member_list::Genesis) -> String| {
         chain.signed_genesis().map(|founding| pick(&founding.genesis)).unwrap_or_default()
     };
     let (cluster, region) = (name(|g| g.cluster.to_string()), name(|g| g.region.to_string()));
-    let present = chain.roster().into_iter().flat_map(|roster| &roster.members);
-    let members: Vec<u64> = present.filter(|m| m.role != Role::Retired).map(|m| m.node.0).collect();
-    let highest = chain.roster().and_then(|roster| roster.members.iter().map(|member| member.node.0).max());
+    let present = chain.member_list().into_iter().flat_map(|member_list| &member_list.members);
+    let members: Vec<u64> = present.filter(|m| m.role != MemberRole::Retired).map(|m| m.node.0).collect();
+    let highest =
+        chain.member_list().and_then(|member_list| member_list.members.iter().map(|member| member.node.0).max());
     let counted: u64 = records.values().sum();
     let shares = custodians.as_ref().map(|set| (set.epoch, set.threshold, set.holders.len()));
     let json: Value = json!({
-        "file": path, "image": header.image().to_string(), "lineage": header.lineage.to_string(), "cluster": cluster, "region": region,
-        "generation": header.generation, "revision": header.sequence, "cluster_time_ms": header.time.0,
+        "file": path, "image": header.snapshot_id().to_string(), "lineage": header.lineage.to_string(), "cluster": cluster, "region": region,
+        "generation": header.generation, "revision": header.revision, "cluster_time_ms": header.time.0,
         "last_entry": { "term": header.last.term, "index": header.last.index },
         "state_hash": { "shared": header.shared.to_string(), "local": header.local.to_string() },
         "links": chain.length(), "members": members, "records": counted, "bytes": progress.bytes, "signed_by": node.0,
         "shares": shares.map(|(epoch, threshold, holders)| {
             json!({ "epoch": epoch, "threshold": threshold, "holders": holders })
         }),
-        "hsms": hsms(slots), "hsm_needed": slots.iter().any(|slot| slot.half),
+        "hsms": hsm_nodes(slots), "hsm_needed": slots.iter().any(|slot| slot.holds_half),
     });
     let opened_by = shares.map_or("its static key".to_owned(), |(epoch, threshold, holders)| {
-        format!("{threshold} of {holders} shares of epoch {epoch}{}", beside_shares(slots))
+        format!("{threshold} of {holders} shares of epoch {epoch}{}", describe_hsm_slots(slots))
     });
     let text = format!(
         "cluster     {cluster}, founded in region {region}\nimage       {}\nlineage     {}\ngeneration  {}, {}\nrevision    {}\n\
          time        {}, by cluster time, which moves once a minute\nstate hash  {}\n            {}\nholds       {counted} records, {} bytes\n\
          members     {}\nsigned by   node {}\nopened by   {opened_by}\n\
          restore     onto a new host with new certificates and a node number above {}; its [peers] names where these members listened",
-        header.image(),
+        header.snapshot_id(),
         header.lineage,
         header.generation,
-        crate::display::counted(chain.length(), "header link"),
-        header.sequence,
+        crate::display::pluralize(chain.length(), "header link"),
+        header.revision,
         header.time,
         header.shared,
         header.local,
@@ -247,5 +250,5 @@ fn report(path: &Path, inspected: &Inspected) -> Report {
         node.0,
         highest.unwrap_or_default(),
     );
-    Report::new(json, text)
+    CommandReport::new(json, text)
 }

@@ -1,13 +1,13 @@
 //! The status of the nodes and of the cluster.
 
-use crate::audit::logs::numbered;
-use crate::display::{ceremony_json, ceremony_text, runs, seal_state};
+use crate::audit::logs::format_nodes;
+use crate::display::{ceremony_json, ceremony_text, is_running, seal_state_label};
 use crate::failure::{EXIT_FAILED, EXIT_NOT_SERVING, EXIT_SEALED, Failure};
-use crate::members::{member_state, wanted, with_locations};
-use crate::output::{Out, Report, table};
+use crate::members::{member_state_label, table_with_locations, wanted_role_label};
+use crate::output::{CommandReport, Printer, format_table};
 use claviger_client::{Client, Endpoint, Error, v1};
 use claviger_core::codec::Canonical;
-use claviger_core::config_chain::read_aloud;
+use claviger_core::config_chain::spoken_fingerprint;
 use claviger_core::name::Lineage;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ mod availability;
 #[cfg(test)]
 mod tests;
 
-use availability::{explain, own_reason};
+use availability::{explain_reason, self_reported_reason};
 
 /// Longest wait for the other nodes after the first one has answered. A node waits a second for its silent peers.
 pub const OTHERS_WAIT: Duration = Duration::from_millis(1_500);
@@ -27,13 +27,13 @@ const WATCH_MS: u64 = 500;
 const SEALS_WITHIN: Duration = Duration::from_secs(3);
 
 /// Each node's answers about itself and about the cluster.
-pub struct Status {
+pub struct GatheredStatus {
     pub nodes: Vec<(Endpoint, Result<v1::GetSealStatusResponse, String>)>,
     /// The cluster as each asked node sees it.
     views: Vec<v1::GetClusterStatusResponse>,
 }
 
-impl Status {
+impl GatheredStatus {
     /// Asks all nodes. Fails only if none answers.
     pub async fn gather(client: &Client) -> Result<Self, Failure> {
         let views = async {
@@ -41,93 +41,101 @@ impl Status {
             // Their absence is no error: the nodes' own answers are enough.
             Ok(views.into_iter().filter_map(|(_, view)| view.ok()).collect())
         };
-        let (status, views) = tokio::try_join!(Status::gather_own(client), views)?;
-        Ok(Status { views, ..status })
+        let (status, views) = tokio::try_join!(GatheredStatus::gather_seal_statuses(client), views)?;
+        Ok(GatheredStatus { views, ..status })
     }
 
     /// Asks all nodes only about themselves, so that none waits for its peers. Fails only if none answers.
-    pub async fn gather_own(client: &Client) -> Result<Self, Failure> {
+    pub async fn gather_seal_statuses(client: &Client) -> Result<Self, Failure> {
         let (mut nodes, mut silent) = (Vec::new(), None);
-        for (endpoint, answer) in ask_each(client).await {
-            nodes.push((endpoint, answer.as_ref().map(Clone::clone).map_err(why)));
+        for (endpoint, answer) in fetch_each_seal_status(client).await {
+            nodes.push((endpoint, answer.as_ref().map(Clone::clone).map_err(describe_no_answer)));
             silent = answer.err().or(silent);
         }
         match silent {
             Some(error) if nodes.iter().all(|(_, answer)| answer.is_err()) => Err(error.into()),
-            _ => Ok(Status { nodes, views: Vec::new() }),
+            _ => Ok(GatheredStatus { nodes, views: Vec::new() }),
         }
     }
 
     /// A sealed node sets the exit code only if it was asked itself: other nodes' reports about it do not count.
-    pub fn report(&self) -> Result<Report, Failure> {
-        let exit = match (self.answers().all(|said| said.state() == v1::SealState::Open), self.is_serving()) {
+    pub fn to_report(&self) -> Result<CommandReport, Failure> {
+        let exit = match (self.seal_statuses().all(|status| status.state() == v1::SealState::Open), self.is_serving()) {
             (false, _) => EXIT_SEALED,
             (true, false) => EXIT_NOT_SERVING,
             (true, true) => 0,
         };
-        Ok(Report { json: self.json(), text: self.text(), exit })
+        Ok(CommandReport { json: self.to_json(), text: self.to_text(), exit })
     }
 
     /// As [`Status::report`], but the exit code is 0 only if every asked node serves, and no other member is sealed.
-    fn strict_report(&self) -> Result<Report, Failure> {
-        let report = self.report()?;
+    fn to_strict_report(&self) -> Result<CommandReport, Failure> {
+        let report = self.to_report()?;
         let exit = match report.exit {
-            0 if self.closed_elsewhere().next().is_some() => EXIT_SEALED,
-            0 if !self.asked_are_serving() => EXIT_FAILED,
+            0 if self.unasked_members_not_open().next().is_some() => EXIT_SEALED,
+            0 if !self.are_asked_nodes_serving() => EXIT_FAILED,
             exit => exit,
         };
-        Ok(Report { exit, ..report })
+        Ok(CommandReport { exit, ..report })
     }
 
     pub fn open_nodes(&self) -> BTreeSet<u64> {
-        self.answers().filter(|said| said.state() == v1::SealState::Open).map(|said| said.node).collect()
+        self.seal_statuses().filter(|status| status.state() == v1::SealState::Open).map(|status| status.node).collect()
     }
 
     pub fn sealed_nodes(&self) -> BTreeSet<u64> {
-        self.answers().filter(|said| said.state() == v1::SealState::Sealed).map(|said| said.node).collect()
+        self.seal_statuses()
+            .filter(|status| status.state() == v1::SealState::Sealed)
+            .map(|status| status.node)
+            .collect()
     }
 
     /// Names sealed nodes that were not asked. Only `--wait` counts them, so the text begins with them.
-    fn sealed_elsewhere(&self) -> String {
-        let told = |node: &v1::NodeStatus| {
-            let (number, state) = (node.node, seal_state(node.state));
+    fn unasked_sealed_nodes_text(&self) -> String {
+        let sentence = |node: &v1::NodeStatus| {
+            let (number, state) = (node.node, seal_state_label(node.state));
             format!(
                 "Node {number} is {state}, and was not asked itself: add its address to --addr or CLAVIGER_ADDR.\n\n"
             )
         };
-        self.closed_elsewhere().map(told).collect()
+        self.unasked_members_not_open().map(sentence).collect()
     }
 
     /// The report with the newest member list and revision. Among equal ones, that of the node which reaches most others.
-    pub fn cluster(&self) -> Option<&v1::GetClusterStatusResponse> {
+    pub fn newest_view(&self) -> Option<&v1::GetClusterStatusResponse> {
         let reached = |view: &v1::GetClusterStatusResponse| view.nodes.iter().filter(|node| node.reachable).count();
         self.views.iter().max_by_key(|view| (view.roster_epoch, view.revision, reached(view)))
     }
 
     /// The newest ceremony that accepts shares.
-    pub fn ceremony(&self) -> Option<&v1::Ceremony> {
+    pub fn running_ceremony(&self) -> Option<&v1::Ceremony> {
         let begun = |ceremony: &&v1::Ceremony| ceremony.open_time.map(|time| (time.seconds, time.nanos));
-        self.answers().filter_map(|status| status.ceremony.as_ref()).filter(|one| runs(one)).max_by_key(begun)
+        self.seal_statuses()
+            .filter_map(|status| status.ceremony.as_ref())
+            .filter(|one| is_running(one))
+            .max_by_key(begun)
     }
 
-    pub fn answers(&self) -> impl Iterator<Item = &v1::GetSealStatusResponse> {
+    pub fn seal_statuses(&self) -> impl Iterator<Item = &v1::GetSealStatusResponse> {
         self.nodes.iter().filter_map(|(_, answer)| answer.as_ref().ok())
     }
 
-    fn json(&self) -> Value {
+    fn to_json(&self) -> Value {
         let asked = |(endpoint, answer): &(Endpoint, Result<v1::GetSealStatusResponse, String>)| match answer {
             Ok(status) => json!({
-                "endpoint": endpoint.to_string(), "seal": seal_json(status), "cannot_reach": self.cannot_reach(status.node),
+                "endpoint": endpoint.to_string(), "seal": seal_json(status), "cannot_reach": self.unreachable_from(status.node),
             }),
-            Err(why) => json!({ "endpoint": endpoint.to_string(), "error": why, "no_member": self.has_all_members() }),
+            Err(reason) => {
+                json!({ "endpoint": endpoint.to_string(), "error": reason, "no_member": self.have_all_members_answered() })
+            }
         };
         json!({
             "endpoints": self.nodes.iter().map(asked).collect::<Vec<_>>(), "serving": self.is_serving(),
-            "cluster": self.cluster().map(cluster_json), "majority": self.cluster().map(|_| self.lost_majority().is_none()),
+            "cluster": self.newest_view().map(cluster_json), "majority": self.newest_view().map(|_| self.lost_majority().is_none()),
         })
     }
 
-    fn text(&self) -> String {
+    fn to_text(&self) -> String {
         let mut text = String::new();
         if let Some((lost, voters)) = self.lost_majority() {
             text += &format!(
@@ -138,17 +146,17 @@ impl Status {
             }
             text += "\n";
         } else if !self.is_serving() {
-            let why = self.not_serving().unwrap_or_else(|| "only retired nodes were reached".into());
-            text += &format!("NO NODE CAN ANSWER ({why}). Nothing is encrypted or decrypted.\n\n");
+            let reason = self.describe_not_serving().unwrap_or_else(|| "only retired nodes were reached".into());
+            text += &format!("NO NODE CAN ANSWER ({reason}). Nothing is encrypted or decrypted.\n\n");
         }
-        for said in self.answers().filter(|said| said.rehearsal) {
+        for status in self.seal_statuses().filter(|status| status.rehearsal) {
             text += &format!(
                 "REHEARSAL: node {} holds a restored copy, and takes no changes. It is not the real cluster.\n\n",
-                said.node
+                status.node
             );
         }
-        text += &self.sealed_elsewhere();
-        if let Some(first) = self.answers().next() {
+        text += &self.unasked_sealed_nodes_text();
+        if let Some(first) = self.seal_statuses().next() {
             let opens = if first.shares == 0 {
                 first.slot_kind.clone()
             } else {
@@ -158,24 +166,25 @@ impl Status {
             text += &format!(
                 "lineage {}\n\n",
                 Lineage::from_bytes(&first.lineage).map_or("none: not initialized".to_owned(), |lineage| {
-                    format!("{lineage}\n        read aloud {}", read_aloud(&lineage))
+                    format!("{lineage}\n        read aloud {}", spoken_fingerprint(&lineage))
                 })
             );
         }
-        text += &table(&["endpoint", "node", "state"], &self.nodes.iter().map(endpoint_row).collect::<Vec<_>>());
+        text += &format_table(&["endpoint", "node", "state"], &self.nodes.iter().map(endpoint_row).collect::<Vec<_>>());
         let serving: BTreeSet<u64> =
-            self.answers().filter(|said| said.serving == Some(true)).map(|said| said.node).collect();
-        let serving = (!serving.is_empty()).then(|| format!("Serving: {}.", numbered(serving.iter())));
-        let notes: Vec<String> = serving.into_iter().chain(self.broken_links()).collect();
+            self.seal_statuses().filter(|status| status.serving == Some(true)).map(|status| status.node).collect();
+        let serving = (!serving.is_empty()).then(|| format!("Serving: {}.", format_nodes(serving.iter())));
+        let notes: Vec<String> = serving.into_iter().chain(self.describe_broken_links()).collect();
         if !notes.is_empty() {
             text += &format!("\n\n{}", notes.join("\n"));
         }
-        if let Some(cluster) = self.cluster() {
+        if let Some(cluster) = self.newest_view() {
             // Nodes of 0.1.0 do not send their level.
             let level = cluster.feature_level.max(1);
-            text += &format!("\n\nas node {} sees it: {}, feature level {level}\n", cluster.node, leader(cluster));
-            text += &with_locations(&NODE_HEAD, cluster.nodes.iter().map(node_row).collect(), &cluster.nodes);
-            text += &level_waits(cluster).map(|waits| format!("\n{waits}")).unwrap_or_default();
+            text +=
+                &format!("\n\nas node {} sees it: {}, feature level {level}\n", cluster.node, describe_leader(cluster));
+            text += &table_with_locations(&NODE_COLUMNS, cluster.nodes.iter().map(node_row).collect(), &cluster.nodes);
+            text += &describe_feature_level_wait(cluster).map(|waits| format!("\n{waits}")).unwrap_or_default();
             for node in cluster.nodes.iter().filter(|node| node.reload_failed) {
                 let advice = "Do not stop it; `clavigerd check` on its host says what is wrong";
                 text += &format!(
@@ -184,12 +193,12 @@ impl Status {
                 );
             }
         }
-        text + &self.ceremony().map(|c| format!("\n\n{}", ceremony_text(c))).unwrap_or_default()
+        text + &self.running_ceremony().map(|c| format!("\n\n{}", ceremony_text(c))).unwrap_or_default()
     }
 }
 
 /// What a node says about the caller's share.
-pub struct Held {
+pub struct CallerShareStatus {
     pub lineage: Option<Lineage>,
     /// The epoch of the shares that open the cluster.
     pub epoch: u32,
@@ -198,46 +207,51 @@ pub struct Held {
 }
 
 /// The caller's share, as the node with the newest share epoch reports it.
-pub async fn held(client: &Client) -> Result<Held, Failure> {
+pub async fn fetch_caller_share(client: &Client) -> Result<CallerShareStatus, Failure> {
     let (mut newest, mut silent) = (None, None);
-    for (_, answer) in ask_each(client).await {
+    for (_, answer) in fetch_each_seal_status(client).await {
         match answer {
-            Ok(status) => newest = newest.into_iter().chain([status]).max_by_key(|said| said.share_epoch),
+            Ok(status) => newest = newest.into_iter().chain([status]).max_by_key(|one| one.share_epoch),
             Err(error) => silent = Some(error),
         }
     }
     match (newest, silent) {
-        (Some(said), _) => {
-            Ok(Held { lineage: Lineage::from_bytes(&said.lineage).ok(), epoch: said.share_epoch, share: said.held })
-        }
+        (Some(status), _) => Ok(CallerShareStatus {
+            lineage: Lineage::from_bytes(&status.lineage).ok(),
+            epoch: status.share_epoch,
+            share: status.held,
+        }),
         (None, Some(error)) => Err(error.into()),
-        (None, None) => Ok(Held { lineage: None, epoch: 0, share: None }),
+        (None, None) => Ok(CallerShareStatus { lineage: None, epoch: 0, share: None }),
     }
 }
 
 /// A report if every member is open, so that no share is needed. Members whose address was not given count as other
 /// nodes report them.
-pub async fn nothing_to_open(client: &Client) -> Option<Report> {
-    let answers: Vec<_> = ask_each(client).await.into_iter().filter_map(|(_, answer)| answer.ok()).collect();
-    let said: BTreeMap<u64, bool> =
-        answers.iter().map(|said| (said.node, said.state() == v1::SealState::Open)).collect();
-    if !said.values().any(|is_open| *is_open) || answers.iter().any(|said| said.state() == v1::SealState::Sealed) {
+pub async fn report_if_all_open(client: &Client) -> Option<CommandReport> {
+    let answers: Vec<_> =
+        fetch_each_seal_status(client).await.into_iter().filter_map(|(_, answer)| answer.ok()).collect();
+    let open_by_node: BTreeMap<u64, bool> =
+        answers.iter().map(|status| (status.node, status.state() == v1::SealState::Open)).collect();
+    if !open_by_node.values().any(|is_open| *is_open)
+        || answers.iter().any(|status| status.state() == v1::SealState::Sealed)
+    {
         return None;
     }
     let all = client.newest_cluster_status().await.ok()?.nodes;
     let counted = all.iter().filter(|node| node.wanted() != v1::MemberRole::Retired);
     let is_open = |node: &&v1::NodeStatus| {
-        said.get(&node.node).copied().unwrap_or(node.reachable && node.state() == v1::SealState::Open)
+        open_by_node.get(&node.node).copied().unwrap_or(node.reachable && node.state() == v1::SealState::Open)
     };
     let (open, sealed): (Vec<_>, Vec<_>) = counted.partition(is_open);
     let open: Vec<u64> = open.into_iter().map(|node| node.node).collect();
     let whole = !open.is_empty() && sealed.is_empty();
     let json = json!({ "ceremony": null, "opened": true, "opened_nodes": open });
-    whole.then(|| Report::new(json, "every node is open: no share is needed"))
+    whole.then(|| CommandReport::new(json, "every node is open: no share is needed"))
 }
 
 /// Why a node has not answered. Leaves out the list of addresses that were tried: the table shows them.
-fn why(error: &Error) -> String {
+fn describe_no_answer(error: &Error) -> String {
     match error {
         Error::Unavailable { tried, .. } => tried.last().map_or_else(|| error.to_string(), |last| last.outcome.clone()),
         other => other.to_string(),
@@ -245,30 +259,30 @@ fn why(error: &Error) -> String {
 }
 
 /// Every node's answer about itself.
-pub async fn ask_each(client: &Client) -> Vec<(Endpoint, Result<v1::GetSealStatusResponse, Error>)> {
+pub async fn fetch_each_seal_status(client: &Client) -> Vec<(Endpoint, Result<v1::GetSealStatusResponse, Error>)> {
     client.ask_each(OTHERS_WAIT, |node| async move { node.seal_status().await }).await
 }
 
 /// Whether every asked node can answer, whatever the others do. Asks only `grpc.health.v1`, so that probes write no audit records.
-pub async fn check_ready(client: &Client) -> Result<Report, Failure> {
+pub async fn check_ready(client: &Client) -> Result<CommandReport, Failure> {
     let answers = client.ask_each(OTHERS_WAIT, |node| async move { node.is_serving().await }).await;
     let problem = |(endpoint, serving): &(Endpoint, Result<bool, Error>)| match serving {
         Ok(true) => None,
         Ok(false) => Some(format!("not ready: {endpoint} is not serving; `claviger operator status` says why")),
-        Err(error) => Some(format!("not ready: {endpoint}: {}", why(error))),
+        Err(error) => Some(format!("not ready: {endpoint}: {}", describe_no_answer(error))),
     };
     let problems: Vec<String> = answers.iter().filter_map(problem).collect();
     Ok(match problems.is_empty() {
-        true => Report::new(json!({ "ready": true }), "ready"),
-        false => Report { json: json!({ "ready": false }), text: problems.join("\n"), exit: EXIT_FAILED },
+        true => CommandReport::new(json!({ "ready": true }), "ready"),
+        false => CommandReport { json: json!({ "ready": false }), text: problems.join("\n"), exit: EXIT_FAILED },
     })
 }
 
 /// Waits until every asked node that answers is serving and no member is sealed, or for `limit`. Returns the last status.
-pub async fn open_within(client: &Client, limit: Duration) -> Result<Report, Failure> {
+pub async fn wait_until_serving(client: &Client, limit: Duration) -> Result<CommandReport, Failure> {
     let since = Instant::now();
     loop {
-        let report = Status::gather(client).await.and_then(|status| status.strict_report());
+        let report = GatheredStatus::gather(client).await.and_then(|status| status.to_strict_report());
         if report.as_ref().is_ok_and(|report| report.exit == 0) || since.elapsed() >= limit {
             return report;
         }
@@ -278,7 +292,7 @@ pub async fn open_within(client: &Client, limit: Duration) -> Result<Report, Fai
 
 /// Waits a few seconds for all members to seal. Returns those that are still open or do not answer: each may still hold
 /// the keys.
-pub async fn not_sealed(client: &Client) -> Result<Vec<u64>, Failure> {
+pub async fn wait_for_nodes_to_seal(client: &Client) -> Result<Vec<u64>, Failure> {
     let since = Instant::now();
     loop {
         let status = client.newest_cluster_status().await?;
@@ -293,18 +307,18 @@ pub async fn not_sealed(client: &Client) -> Result<Vec<u64>, Failure> {
 }
 
 /// Prints the status now and after each change. Fails if no node answers the first time.
-pub async fn watch(client: &Client, out: &Out) -> Result<Report, Failure> {
+pub async fn watch(client: &Client, out: &Printer) -> Result<CommandReport, Failure> {
     let mut ticks = tokio::time::interval(Duration::from_millis(WATCH_MS));
     let mut shown = String::new();
     loop {
         ticks.tick().await;
-        let report = match Status::gather(client).await {
-            Ok(status) => status.report()?,
+        let report = match GatheredStatus::gather(client).await {
+            Ok(status) => status.to_report()?,
             Err(failure) if shown.is_empty() => return Err(failure),
-            Err(failure) => Report::new(json!({ "error": failure.message }), failure.message),
+            Err(failure) => CommandReport::new(json!({ "error": failure.message }), failure.message),
         };
         if report.text != shown {
-            out.show(&report)?;
+            out.print(&report)?;
             shown = report.text;
         }
     }
@@ -312,16 +326,16 @@ pub async fn watch(client: &Client, out: &Out) -> Result<Report, Failure> {
 
 pub fn endpoint_row((endpoint, answer): &(Endpoint, Result<v1::GetSealStatusResponse, String>)) -> Vec<String> {
     match answer {
-        Ok(status) => vec![endpoint.to_string(), status.node.to_string(), state_and_wait(status)],
-        Err(why) => vec![endpoint.to_string(), "-".into(), why.clone()],
+        Ok(status) => vec![endpoint.to_string(), status.node.to_string(), describe_seal_state(status)],
+        Err(reason) => vec![endpoint.to_string(), "-".into(), reason.clone()],
     }
 }
 
 /// The state, and what keeps the node in it.
-fn state_and_wait(status: &v1::GetSealStatusResponse) -> String {
-    let mut state = seal_state(status.state).to_owned();
-    if let Some(reason) = own_reason(status).filter(|_| status.state() == v1::SealState::Open) {
-        state += &format!(", but cannot answer: {}", explain(reason));
+fn describe_seal_state(status: &v1::GetSealStatusResponse) -> String {
+    let mut state = seal_state_label(status.state).to_owned();
+    if let Some(reason) = self_reported_reason(status).filter(|_| status.state() == v1::SealState::Open) {
+        state += &format!(", but cannot answer: {}", explain_reason(reason));
     }
     if status.hsm == "away" {
         state += "; its HSM cannot be used, the node's log says why";
@@ -337,7 +351,7 @@ fn state_and_wait(status: &v1::GetSealStatusResponse) -> String {
     }
 }
 
-fn leader(cluster: &v1::GetClusterStatusResponse) -> String {
+fn describe_leader(cluster: &v1::GetClusterStatusResponse) -> String {
     let (term, revision) = (cluster.term, cluster.revision);
     match cluster.leader {
         0 => format!("no leader, term {term}, revision {revision}"),
@@ -349,15 +363,15 @@ fn leader(cluster: &v1::GetClusterStatusResponse) -> String {
 }
 
 /// Names the members that keep the cluster at its present feature level. None if no member supports a higher one.
-fn level_waits(cluster: &v1::GetClusterStatusResponse) -> Option<String> {
+fn describe_feature_level_wait(cluster: &v1::GetClusterStatusResponse) -> Option<String> {
     let members = || cluster.nodes.iter().filter(|node| node.wanted() != v1::MemberRole::Retired);
     let next = members().map(|node| node.feature_level).max().filter(|next| *next > cluster.feature_level)?;
     let behind = members().filter(|node| node.feature_level < next);
-    let why = |node: &v1::NodeStatus| match node.feature_level {
+    let condition = |node: &v1::NodeStatus| match node.feature_level {
         0 => format!("node {} answers", node.node),
         _ => format!("node {} runs a newer release", node.node),
     };
-    let behind: Vec<String> = behind.map(why).collect();
+    let behind: Vec<String> = behind.map(condition).collect();
     if behind.is_empty() {
         return Some(format!("feature level {next} begins when a node is open"));
     }
@@ -365,13 +379,13 @@ fn level_waits(cluster: &v1::GetClusterStatusResponse) -> Option<String> {
     Some(format!("feature level {}: it becomes {next} when {until}", cluster.feature_level))
 }
 
-const NODE_HEAD: [&str; 8] = ["node", "address", "state", "role", "term", "log", "applied", "version"];
+const NODE_COLUMNS: [&str; 8] = ["node", "address", "state", "role", "term", "log", "applied", "version"];
 
 fn node_row(node: &v1::NodeStatus) -> Vec<String> {
     let numbers = [node.term, node.last_log_index, node.applied_index].map(|n| n.to_string());
     // Nodes do not tell it to callers without a role.
     let address = if node.address.is_empty() { "-".into() } else { node.address.clone() };
-    let mut row = vec![node.node.to_string(), address, member_state(node).to_owned(), node.role.clone()];
+    let mut row = vec![node.node.to_string(), address, member_state_label(node).to_owned(), node.role.clone()];
     row.extend(numbers);
     row.push(version_and_commit(node));
     row
@@ -384,7 +398,7 @@ pub fn version_and_commit(node: &v1::NodeStatus) -> String {
 
 fn seal_json(s: &v1::GetSealStatusResponse) -> Value {
     json!({
-        "node": s.node, "state": seal_state(s.state), "cluster": s.cluster, "region": s.region, "lineage": hex::encode(&s.lineage),
+        "node": s.node, "state": seal_state_label(s.state), "cluster": s.cluster, "region": s.region, "lineage": hex::encode(&s.lineage),
         "generation": s.generation, "seal_epoch": s.seal_epoch, "threshold": s.threshold, "shares": s.shares,
         "share_epoch": s.share_epoch,
         "slot_kind": s.slot_kind, "ceremony": s.ceremony.as_ref().map(ceremony_json), "version": s.version, "waits_for": s.waits_for,
@@ -396,8 +410,8 @@ fn seal_json(s: &v1::GetSealStatusResponse) -> Value {
 fn cluster_json(c: &v1::GetClusterStatusResponse) -> Value {
     let node = |n: &v1::NodeStatus| {
         json!({
-            "node": n.node, "address": n.address, "wanted": wanted(n.wanted()), "reachable": n.reachable,
-            "state": seal_state(n.state), "role": n.role,
+            "node": n.node, "address": n.address, "wanted": wanted_role_label(n.wanted()), "reachable": n.reachable,
+            "state": seal_state_label(n.state), "role": n.role,
             "term": n.term, "last_log_index": n.last_log_index, "applied_index": n.applied_index, "revision": n.revision,
             "version": n.version, "pid": n.pid, "feature_level": n.feature_level,
             "location": n.location, "commit": n.commit, "reload_failed": n.reload_failed,

@@ -3,10 +3,10 @@
 //! leaves a hidden file whose name ends with `.part`; if it holds plaintext, only its owner can read it.
 
 use crate::base64::{Decoder, Encoder};
-use crate::crypt::Job;
+use crate::crypt::CryptArgs;
 use crate::failure::Failure;
-use crate::files::{self, Part, Readers};
-use crate::output::Report;
+use crate::files::{self, ReadableBy, TempFile};
+use crate::output::CommandReport;
 use claviger_client::{Client, StreamDone, StreamError};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::future::Future;
@@ -23,7 +23,7 @@ const SPINNER: &str = "{spinner} {bytes} {bytes_per_sec}";
 type Input = Box<dyn AsyncRead + Unpin>;
 
 /// An input: a file or a pipe.
-pub struct Source {
+pub struct InputSource {
     /// Its name in messages.
     pub name: String,
     input: Input,
@@ -31,23 +31,23 @@ pub struct Source {
     bytes: Option<u64>,
 }
 
-impl Source {
+impl InputSource {
     /// Opens a file; without a path or with `-`, the standard input.
-    pub fn open(file: Option<&Path>) -> Result<Source, Failure> {
+    pub fn open(file: Option<&Path>) -> Result<InputSource, Failure> {
         let Some(path) = file.filter(|path| *path != Path::new("-")) else {
-            let input = Box::new(unbuffered(std::io::stdin())?);
-            return Ok(Source { name: "the standard input".into(), input, bytes: None });
+            let input = Box::new(to_unbuffered_file(std::io::stdin())?);
+            return Ok(InputSource { name: "the standard input".into(), input, bytes: None });
         };
-        let file = std::fs::File::open(path).map_err(|e| files::at(path, e))?;
-        let known = file.metadata().map_err(|e| files::at(path, e))?;
+        let file = std::fs::File::open(path).map_err(|e| files::file_error(path, e))?;
+        let known = file.metadata().map_err(|e| files::file_error(path, e))?;
         let bytes = known.is_file().then_some(known.len());
         let input = Box::new(tokio::fs::File::from_std(file));
-        Ok(Source { name: path.display().to_string(), input, bytes })
+        Ok(InputSource { name: path.display().to_string(), input, bytes })
     }
 
     /// Reads the first `bytes_max` bytes, or all if there are fewer. The buffer never moves, so no copy of a secret is
     /// left in memory.
-    pub async fn head(&mut self, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    pub async fn read_head(&mut self, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
         let mut head = Zeroizing::new(vec![0; bytes_max]);
         let mut filled = 0;
         while filled < bytes_max {
@@ -62,12 +62,12 @@ impl Source {
     }
 
     /// Decodes the input from Base64.
-    pub fn decoded(self) -> Source {
-        Source { input: Box::new(Decoder::new(self.input)), bytes: None, ..self }
+    pub fn decode_base64(self) -> InputSource {
+        InputSource { input: Box::new(Decoder::new(self.input)), bytes: None, ..self }
     }
 
     /// The length of the whole input in bytes, after `read` bytes were read. Reads to the end if the length is not known.
-    pub async fn length(mut self, read: usize) -> Result<u64, Failure> {
+    pub async fn total_length(mut self, read: usize) -> Result<u64, Failure> {
         if let Some(bytes) = self.bytes {
             return Ok(bytes);
         }
@@ -76,31 +76,31 @@ impl Source {
     }
 
     /// The whole input again, after its head was read.
-    pub fn with(self, head: &[u8]) -> Whole<'_> {
-        Whole { name: self.name, input: Cursor::new(head).chain(self.input), bytes: self.bytes }
+    pub fn prepend_head(self, head: &[u8]) -> RejoinedInput<'_> {
+        RejoinedInput { name: self.name, input: Cursor::new(head).chain(self.input), bytes: self.bytes }
     }
 }
 
-pub struct Whole<'a> {
+pub struct RejoinedInput<'a> {
     name: String,
     input: Chain<Cursor<&'a [u8]>, Input>,
     bytes: Option<u64>,
 }
 
 /// Encrypts or decrypts one stream.
-pub struct Passage<'a> {
+pub struct StreamTransfer<'a> {
     /// The key's full name.
     pub key: &'a str,
-    pub job: &'a Job,
+    pub job: &'a CryptArgs,
     /// Shows no progress bar.
     pub quiet: bool,
     /// Who may read the output file.
-    pub readers: Readers,
+    pub readers: ReadableBy,
 }
 
-impl Passage<'_> {
-    pub async fn encrypt(&self, client: &Client, from: Whole<'_>) -> Result<Report, Failure> {
-        let (name, bar) = (from.name.clone(), self.bar(from.bytes));
+impl StreamTransfer<'_> {
+    pub async fn encrypt(&self, client: &Client, from: RejoinedInput<'_>) -> Result<CommandReport, Failure> {
+        let (name, bar) = (from.name.clone(), self.progress_bar(from.bytes));
         let input = bar.wrap_async_read(from.input);
         let pass = async |to: Output| {
             if !self.job.base64 {
@@ -111,39 +111,39 @@ impl Passage<'_> {
             to.shutdown().await.map_err(StreamError::Write)?;
             Ok(done)
         };
-        self.pass(&name, &bar, pass).await
+        self.run_to_output(&name, &bar, pass).await
     }
 
-    pub async fn decrypt(&self, client: &Client, from: Whole<'_>) -> Result<Report, Failure> {
-        let (name, bar) = (from.name.clone(), self.bar(from.bytes));
+    pub async fn decrypt(&self, client: &Client, from: RejoinedInput<'_>) -> Result<CommandReport, Failure> {
+        let (name, bar) = (from.name.clone(), self.progress_bar(from.bytes));
         let input = bar.wrap_async_read(from.input);
         let pass = async |to: Output| client.decrypt_stream(self.key, &self.job.context, input, to).await;
-        self.pass(&name, &bar, pass).await
+        self.run_to_output(&name, &bar, pass).await
     }
 
-    async fn pass(
+    async fn run_to_output(
         &self,
         name: &str,
         bar: &ProgressBar,
         pass: impl AsyncFnOnce(Output) -> Result<StreamDone, StreamError>,
-    ) -> Result<Report, Failure> {
-        let Some(path) = self.job.target() else {
-            let passed = unless_interrupted(pass(Box::new(unbuffered(std::io::stdout())?))).await;
+    ) -> Result<CommandReport, Failure> {
+        let Some(path) = self.job.output_path() else {
+            let result = run_until_interrupted(pass(Box::new(to_unbuffered_file(std::io::stdout())?))).await;
             bar.finish_and_clear();
-            passed.map_err(|failure| named(name, failure, "the output is incomplete: delete it"))?;
-            return Ok(Report::silent());
+            result.map_err(|failure| with_input_name(name, failure, "the output is incomplete: delete it"))?;
+            return Ok(CommandReport::silent());
         };
-        let (file, part) = Part::create(path, self.readers)?;
-        let out = file.try_clone().map_err(|e| files::at(path, e))?;
-        let passed = unless_interrupted(pass(Box::new(tokio::fs::File::from_std(out)))).await;
+        let (file, temp_file) = TempFile::create(path, self.readers)?;
+        let out = file.try_clone().map_err(|e| files::file_error(path, e))?;
+        let result = run_until_interrupted(pass(Box::new(tokio::fs::File::from_std(out)))).await;
         bar.finish_and_clear();
-        passed.map_err(|failure| named(name, failure, "nothing was written; start again"))?;
-        part.finish(&file)?;
-        Ok(Report::silent())
+        result.map_err(|failure| with_input_name(name, failure, "nothing was written; start again"))?;
+        temp_file.persist(&file)?;
+        Ok(CommandReport::silent())
     }
 
     /// Draws the bar only if standard error is a terminal.
-    fn bar(&self, bytes: Option<u64>) -> ProgressBar {
+    fn progress_bar(&self, bytes: Option<u64>) -> ProgressBar {
         let target = if self.quiet { ProgressDrawTarget::hidden() } else { ProgressDrawTarget::stderr() };
         let bar = ProgressBar::with_draw_target(bytes, target);
         let template = if bytes.is_some() { BAR } else { SPINNER };
@@ -154,19 +154,19 @@ impl Passage<'_> {
 type Output = Box<dyn AsyncWrite + Unpin>;
 
 /// A standard stream without the standard library's buffer, which would keep a copy of the data.
-fn unbuffered(stream: impl AsFd) -> Result<tokio::fs::File, Failure> {
+fn to_unbuffered_file(stream: impl AsFd) -> Result<tokio::fs::File, Failure> {
     Ok(tokio::fs::File::from_std(std::fs::File::from(stream.as_fd().try_clone_to_owned()?)))
 }
 
 /// Adds the name of the input, and says in `next` what to do with the output.
-fn named(name: &str, failure: Failure, next: &str) -> Failure {
+fn with_input_name(name: &str, failure: Failure, next: &str) -> Failure {
     let next = failure.next.map_or(next.to_owned(), |also| format!("{also}; {next}"));
     Failure { message: format!("{name}: {}", failure.message), next: Some(next), ..failure }
 }
 
 /// Fails on SIGINT, SIGTERM and SIGHUP, so that an unfinished output file is deleted.
-async fn unless_interrupted(
-    passing: impl Future<Output = Result<StreamDone, StreamError>>,
+async fn run_until_interrupted(
+    transfer: impl Future<Output = Result<StreamDone, StreamError>>,
 ) -> Result<StreamDone, Failure> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut hangup = signal(SignalKind::hangup())?;
@@ -175,6 +175,6 @@ async fn unless_interrupted(
         _ = interrupt.recv() => Err(Failure::new("interrupted")),
         _ = terminate.recv() => Err(Failure::new("terminated")),
         _ = hangup.recv() => Err(Failure::new("the terminal was closed")),
-        passed = passing => Ok(passed?),
+        result = transfer => Ok(result?),
     }
 }

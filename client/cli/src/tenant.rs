@@ -1,9 +1,9 @@
 //! `claviger tenant`: defaults for the keys of a tenant, and its quota.
 
 use crate::failure::Failure;
-use crate::output::{Report, table};
+use crate::output::{CommandReport, format_table};
 use crate::period;
-use crate::settings::Settings;
+use crate::settings::CliSettings;
 use clap::{ArgGroup, Args, Subcommand};
 use claviger_client::{Client, v1};
 use prost_types::Duration;
@@ -19,21 +19,21 @@ Examples:
 
 /// What to do with a tenant.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum TenantVerb {
     /// List the tenants that have keys.
     #[command(after_help = EXAMPLES)]
     List,
     /// Show the policy of a tenant.
     #[command(after_help = EXAMPLES)]
-    Get(Named),
+    Get(TenantNameArgs),
     /// Change the policy of a tenant.
     #[command(after_help = EXAMPLES)]
-    Set(Set),
+    Set(TenantSetArgs),
 }
 
 /// One tenant.
 #[derive(Args)]
-pub struct Named {
+pub struct TenantNameArgs {
     /// The tenant [default: that of the configuration file, else `default`].
     #[arg(value_name = "TENANT")]
     tenant: Option<String>,
@@ -42,9 +42,9 @@ pub struct Named {
 /// What to change.
 #[derive(Args)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true)))]
-pub struct Set {
+pub struct TenantSetArgs {
     #[command(flatten)]
-    named: Named,
+    named: TenantNameArgs,
     /// Rotate AES keys that are created from now on this often.
     #[arg(long, group = "change", value_name = "DAYS", value_parser = period::parse_or_never)]
     rotate_every: Option<Duration>,
@@ -60,7 +60,7 @@ pub struct Set {
 }
 
 /// `tenants/{tenant}`, for the given tenant or else that of the settings.
-pub fn full_name(given: Option<&str>, settings: &Settings) -> Result<String, Failure> {
+pub fn full_name(given: Option<&str>, settings: &CliSettings) -> Result<String, Failure> {
     Ok(match given {
         Some(name) => format!("tenants/{}", name.strip_prefix("tenants/").unwrap_or(name)),
         None => format!("tenants/{}", settings.tenant()?),
@@ -68,7 +68,7 @@ pub fn full_name(given: Option<&str>, settings: &Settings) -> Result<String, Fai
 }
 
 /// The short names of all tenants that have keys, sorted.
-pub async fn all(client: &Client) -> Result<Vec<String>, Failure> {
+pub async fn list_all_tenants(client: &Client) -> Result<Vec<String>, Failure> {
     let (mut names, mut token) = (Vec::new(), bytes::Bytes::new());
     loop {
         let page = client.list_tenants(token).await?;
@@ -81,57 +81,63 @@ pub async fn all(client: &Client) -> Result<Vec<String>, Failure> {
     }
 }
 
-pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
+pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.client()?;
     let (tenant, revision) = match verb {
-        Verb::List => {
-            let names = all(&client).await?;
+        TenantVerb::List => {
+            let names = list_all_tenants(&client).await?;
             let full: Vec<String> = names.iter().map(|name| format!("tenants/{name}")).collect();
-            return Ok(Report::new(json!({ "names": full }), names.join("\n")));
+            return Ok(CommandReport::new(json!({ "names": full }), names.join("\n")));
         }
-        Verb::Get(ask) => client
-            .get_tenant(&full_name(ask.tenant.as_deref(), settings)?)
+        TenantVerb::Get(args) => client
+            .get_tenant(&full_name(args.tenant.as_deref(), settings)?)
             .await
             .map(|got| (got.tenant, got.revision))?,
-        Verb::Set(ask) => set(&client, full_name(ask.named.tenant.as_deref(), settings)?, &ask).await?,
+        TenantVerb::Set(args) => {
+            update_policy(&client, full_name(args.named.tenant.as_deref(), settings)?, &args).await?
+        }
     };
     let v1::Tenant { name, rotation_period, destroy_scheduled_duration: wait, keys_max, keys, objects_max, objects } =
         tenant.unwrap_or_default();
-    crate::new_tenant::warn_if_empty(&client, &name).await;
+    crate::tenant_typo::warn_if_empty(&client, &name).await;
     let has_quota = keys_max > 0;
     let json = json!({
-        "name": name, "rotation_period_seconds": period::seconds(rotation_period), "destroy_scheduled_seconds": period::seconds(wait),
+        "name": name, "rotation_period_seconds": period::to_seconds(rotation_period), "destroy_scheduled_seconds": period::to_seconds(wait),
         "keys_max": has_quota.then_some(keys_max), "keys": has_quota.then_some(keys),
         "objects_max": (objects_max > 0).then_some(objects_max), "objects": (objects_max > 0).then_some(objects),
     });
     let row = [
         Some(name),
-        rotation_period.map(period::text),
-        wait.map(period::text),
-        has_quota.then(|| format!("{keys} of {}", crate::display::counted(keys_max, "key"))),
+        rotation_period.map(period::to_text),
+        wait.map(period::to_text),
+        has_quota.then(|| format!("{keys} of {}", crate::display::pluralize(keys_max, "key"))),
         (objects_max > 0).then(|| format!("{objects} of {objects_max}")),
     ];
     let row = row.map(|cell| cell.unwrap_or_else(|| "not set".into())).to_vec();
-    Ok(Report::new(
+    Ok(CommandReport::new(
         json!({ "tenant": json, "revision": revision }),
-        table(&["tenant", "rotate every", "destroy after", "quota", "objects"], &[row]),
+        format_table(&["tenant", "rotate every", "destroy after", "quota", "objects"], &[row]),
     ))
 }
 
 /// The quota of objects has a call of its own.
-async fn set(client: &Client, name: String, ask: &Set) -> Result<(Option<v1::Tenant>, u64), Failure> {
+async fn update_policy(
+    client: &Client,
+    name: String,
+    args: &TenantSetArgs,
+) -> Result<(Option<v1::Tenant>, u64), Failure> {
     let mut answer = (None, 0);
-    if ask.rotate_every.is_some() || ask.destroy_after.is_some() || ask.keys.is_some() {
+    if args.rotate_every.is_some() || args.destroy_after.is_some() || args.keys.is_some() {
         let request = v1::UpdateTenantRequest {
             name: name.clone(),
-            rotation_period: ask.rotate_every,
-            destroy_scheduled_duration: ask.destroy_after,
-            keys_max: ask.keys,
+            rotation_period: args.rotate_every,
+            destroy_scheduled_duration: args.destroy_after,
+            keys_max: args.keys,
             ..Default::default()
         };
         answer = client.update_tenant(request).await.map(|set| (set.tenant, set.revision))?;
     }
-    let Some(objects_max) = ask.objects else { return Ok(answer) };
+    let Some(objects_max) = args.objects else { return Ok(answer) };
     let set =
         client.set_object_quota(v1::SetObjectQuotaRequest { parent: name, objects_max, ..Default::default() }).await;
     if set.is_err() && answer.0.is_some() {

@@ -1,15 +1,15 @@
 //! `claviger operator transcript`: what custodians have done, proven by their signatures.
 
 use crate::failure::{EXIT_FAILED, Failure};
-use crate::files::{self, Part, Readers, Target};
-use crate::output::{Report, table, warn};
-use crate::settings::Settings;
+use crate::files::{self, OutputFileArgs, ReadableBy, TempFile};
+use crate::output::{CommandReport, format_table, warn};
+use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
 use claviger_client::Client;
 use claviger_core::codec::Canonical;
-use claviger_core::config_chain::lineage_of;
-use claviger_core::custody::transcript::{Deed, Done, Transcripts, Verified};
-use claviger_core::lineage::Named;
+use claviger_core::config_chain::compute_lineage;
+use claviger_core::custody::transcript::{CustodianAction, ProvenAction, TranscriptFile, VerifiedTranscripts};
+use claviger_core::lineage::LineageArg;
 use claviger_core::name::Identity;
 use serde_json::{Value, json};
 use std::io::Write;
@@ -47,120 +47,133 @@ const FILE_BYTES_MAX: usize = 64 << 20;
 
 /// What is done with transcripts.
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum TranscriptVerb {
     /// Show who took part in the ceremonies.
     #[command(after_help = SHOW_EXAMPLES)]
     Show,
     /// Save the transcripts to a file, with all signatures.
     #[command(after_help = SAVE_EXAMPLES)]
-    Save(Target),
+    Save(OutputFileArgs),
     /// Verify a saved file, offline, and show its contents.
     #[command(after_help = VERIFY_EXAMPLES)]
-    Verify(Verify),
+    Verify(TranscriptVerifyArgs),
 }
 
 /// Which.
 #[derive(Args)]
-pub struct Verify {
+pub struct TranscriptVerifyArgs {
     /// The file to read.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// The lineage of the cluster that the file must belong to: 64 hexadecimal digits, or the 25 digits that are read
     /// aloud.
     #[arg(long, value_name = "LINEAGE")]
-    lineage: Option<Named>,
+    lineage: Option<LineageArg>,
 }
 
-pub async fn run(verb: Verb, settings: &Settings) -> Result<Report, Failure> {
+pub async fn run(verb: TranscriptVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     match verb {
-        Verb::Show => report(&asked(&settings.client()?).await?, None),
-        Verb::Save(ask) => {
-            ask.is_free()?;
-            let transcripts = asked(&settings.client()?).await?;
+        TranscriptVerb::Show => verify_and_report(&fetch(&settings.client()?).await?, None),
+        TranscriptVerb::Save(args) => {
+            args.check_writable()?;
+            let transcripts = fetch(&settings.client()?).await?;
             // Save invalid transcripts, too: they are evidence.
-            let (mut file, part) = Part::create(&ask.out, Readers::Owner)?;
-            file.write_all(&transcripts.to_bytes()).map_err(|e| files::at(&ask.out, e))?;
-            part.finish(&file)?;
-            let said = report(&transcripts, None);
-            said.map(|said| Report { text: format!("{}saved in {}\n", said.text, ask.out.display()), ..said })
-                .map_err(|failure| files::at(&ask.out, format!("is written, and {}", failure.message)))
+            let (mut file, temp_file) = TempFile::create(&args.out, ReadableBy::Owner)?;
+            file.write_all(&transcripts.to_bytes()).map_err(|e| files::file_error(&args.out, e))?;
+            temp_file.persist(&file)?;
+            let output = verify_and_report(&transcripts, None);
+            output
+                .map(|output| CommandReport {
+                    text: format!("{}saved in {}\n", output.text, args.out.display()),
+                    ..output
+                })
+                .map_err(|failure| files::file_error(&args.out, format!("is written, and {}", failure.message)))
         }
-        Verb::Verify(ask) => {
-            let proven = report(&read(&ask.file)?, ask.lineage.as_ref());
-            let whose = match ask.lineage {
+        TranscriptVerb::Verify(args) => {
+            let proven = verify_and_report(&read_file(&args.file)?, args.lineage.as_ref());
+            let whose = match args.lineage {
                 Some(_) => "",
                 None => "; this does not say whether they are of your cluster: add --lineage",
             };
-            let verdict = |said: Report| match said.exit {
-                0 => Report { text: format!("{}good: every signature in it holds{whose}\n", said.text), ..said },
-                _ => said,
+            let verdict = |output: CommandReport| match output.exit {
+                0 => CommandReport {
+                    text: format!("{}good: every signature in it holds{whose}\n", output.text),
+                    ..output
+                },
+                _ => output,
             };
-            proven.map(verdict).map_err(|failure| files::at(&ask.file, failure.message))
+            proven.map(verdict).map_err(|failure| files::file_error(&args.file, failure.message))
         }
     }
 }
 
 /// Reads a file of transcripts, without verifying them.
-pub fn read(file: &Path) -> Result<Transcripts, Failure> {
-    let read = Transcripts::from_bytes(&files::read(file, FILE_BYTES_MAX)?);
-    read.map_err(|_| files::at(file, "is not a file of transcripts, or is incomplete"))
+pub fn read_file(file: &Path) -> Result<TranscriptFile, Failure> {
+    let read = TranscriptFile::from_bytes(&files::read(file, FILE_BYTES_MAX)?);
+    read.map_err(|_| files::file_error(file, "is not a file of transcripts, or is incomplete"))
 }
 
 /// The cluster's transcripts, not verified yet.
-pub async fn asked(client: &Client) -> Result<Transcripts, Failure> {
-    let said = client.transcripts().await?.transcripts;
-    Transcripts::from_bytes(&said)
+pub async fn fetch(client: &Client) -> Result<TranscriptFile, Failure> {
+    let bytes = client.transcripts().await?.transcripts;
+    TranscriptFile::from_bytes(&bytes)
         .map_err(|_| Failure::new("the node's answer holds no transcripts that this release can read"))
 }
 
 /// Verifies the transcripts, and lists what custodians have done.
-fn report(transcripts: &Transcripts, wanted: Option<&Named>) -> Result<Report, Failure> {
-    let genesis = &transcripts.founding.genesis;
-    let lineage = lineage_of(genesis);
-    if wanted.is_some_and(|wanted| !wanted.is(&lineage)) {
+fn verify_and_report(transcripts: &TranscriptFile, wanted: Option<&LineageArg>) -> Result<CommandReport, Failure> {
+    let genesis = &transcripts.signed_genesis.genesis;
+    let lineage = compute_lineage(genesis);
+    if wanted.is_some_and(|wanted| !wanted.matches(&lineage)) {
         return Err(Failure::new("it is of another cluster"));
     }
-    let Verified { deeds, unproven } = transcripts.verify(&lineage).map_err(|why| Failure::new(why.to_string()))?;
+    let VerifiedTranscripts { actions, unproven } =
+        transcripts.verify(&lineage).map_err(|error| Failure::new(error.to_string()))?;
     if !unproven.is_empty() {
         let named: Vec<String> = unproven.iter().map(ToString::to_string).collect();
         warn(&format!("left out, as its signatures are not valid: ceremony {}", named.join(", and ceremony ")));
     }
-    let unsworn = transcripts.unsworn();
+    let unsworn = transcripts.custodians_without_signed_duties();
     if !unsworn.is_empty() {
-        warn(&format!("these custodians have not signed the duties that the file shows: {}", named(&unsworn)));
+        warn(&format!("these custodians have not signed the duties that the file shows: {}", join_names(&unsworn)));
     }
     let custodians: Vec<&Identity> = genesis.custodians.iter().map(|keys| &keys.identity).collect();
-    let mut rows =
-        vec![vec![genesis.initialized_at.to_string(), "initialized, with shares for".to_owned(), named(custodians)]];
-    rows.extend(deeds.iter().map(|done| vec![done.time.to_string(), deed_words(&done.deed), named(&done.by)]));
+    let mut rows = vec![vec![
+        genesis.initialized_at.to_string(),
+        "initialized, with shares for".to_owned(),
+        join_names(custodians),
+    ]];
+    rows.extend(
+        actions.iter().map(|done| vec![done.time.to_string(), describe_action(&done.action), join_names(&done.by)]),
+    );
     let json = json!({
         "verified": unproven.is_empty() && unsworn.is_empty(), "unproven": unproven.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "cluster": genesis.cluster.to_string(), "region": genesis.region.to_string(),
         "lineage": lineage.to_string(), "founded_time": genesis.initialized_at.to_string(),
-        "deeds": deeds.iter().map(deed_json).collect::<Vec<_>>(), "duties": transcripts.duties,
+        "deeds": actions.iter().map(action_json).collect::<Vec<_>>(), "duties": transcripts.duties,
     });
     let text = format!(
         "cluster {}, founded in region {}\nlineage {lineage}\n\n{}\nThe custodians' duties:\n  \"{}\"\n",
         genesis.cluster,
         genesis.region,
-        table(&["time", "what", "who"], &rows),
+        format_table(&["time", "what", "who"], &rows),
         transcripts.duties
     );
     let exit = if unproven.is_empty() && unsworn.is_empty() { 0 } else { EXIT_FAILED };
-    Ok(Report { exit, ..Report::new(json, text) })
+    Ok(CommandReport { exit, ..CommandReport::new(json, text) })
 }
 
 /// Describes an action of custodians, as a phrase that their names can follow.
-pub fn deed_words(deed: &Deed) -> String {
-    match deed {
-        Deed::Opened { host, opener, .. } => {
+pub fn describe_action(action: &CustodianAction) -> String {
+    match action {
+        CustodianAction::Opened { host, opener, .. } => {
             format!("opened at node {host} (begun by {}), with shares of", opener.name)
         }
-        Deed::TookOffice(epoch) => format!("shares of epoch {epoch}; their duties have signed"),
-        Deed::Reshared { epoch, opener } => {
+        CustodianAction::AcceptedDuties(epoch) => format!("shares of epoch {epoch}; their duties have signed"),
+        CustodianAction::Reshared { epoch, opener } => {
             format!("new shares dealt, epoch {epoch} (begun by {}), agreed to by", opener.name)
         }
-        Deed::LeftAlone { node, stay, generation, opener } => {
+        CustodianAction::Recovered { node, stay, generation, opener } => {
             let beside: String = stay.iter().map(|node| format!(", {node}")).collect();
             let left =
                 if stay.is_empty() { format!("node {node} alone") } else { format!("only nodes {node}{beside}") };
@@ -169,21 +182,23 @@ pub fn deed_words(deed: &Deed) -> String {
     }
 }
 
-pub fn named<'a>(people: impl IntoIterator<Item = &'a Identity>) -> String {
+pub fn join_names<'a>(people: impl IntoIterator<Item = &'a Identity>) -> String {
     people.into_iter().map(|one| one.name.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-fn deed_json(done: &Done) -> Value {
+fn action_json(done: &ProvenAction) -> Value {
     let (time, by) = (done.time.to_string(), done.by.iter().map(Identity::to_string).collect::<Vec<_>>());
-    match &done.deed {
-        Deed::Opened { ceremony, host, opener } => json!({
+    match &done.action {
+        CustodianAction::Opened { ceremony, host, opener } => json!({
             "deed": "opened", "ceremony": ceremony.to_string(), "time": time, "host": host.0, "opener": opener.to_string(), "by": by,
         }),
-        Deed::TookOffice(epoch) => json!({ "deed": "took_office", "time": time, "share_epoch": epoch, "by": by }),
-        Deed::Reshared { epoch, opener } => json!({
+        CustodianAction::AcceptedDuties(epoch) => {
+            json!({ "deed": "took_office", "time": time, "share_epoch": epoch, "by": by })
+        }
+        CustodianAction::Reshared { epoch, opener } => json!({
             "deed": "reshared", "time": time, "share_epoch": epoch, "opener": opener.to_string(), "by": by,
         }),
-        Deed::LeftAlone { node, stay, generation, opener } => json!({
+        CustodianAction::Recovered { node, stay, generation, opener } => json!({
             "deed": "left_alone", "time": time, "node": node.0, "stay": stay.iter().map(|node| node.0).collect::<Vec<_>>(),
             "generation": generation, "opener": opener.to_string(), "by": by,
         }),

@@ -3,8 +3,8 @@
 use crate::cert;
 use crate::display::{role_json, role_row};
 use crate::failure::Failure;
-use crate::output::Report;
-use crate::settings::Settings;
+use crate::output::CommandReport;
+use crate::settings::CliSettings;
 use crate::x509;
 use claviger_client::Error;
 use serde_json::Value;
@@ -18,22 +18,24 @@ Examples:
   claviger whoami --tls-cert app.crt --tls-key app.key --output json";
 
 /// Shows the certificate even if the cluster cannot be asked, or refuses the certificate. The error follows below it.
-pub async fn run(settings: &Settings) -> Result<Report, Failure> {
-    let file = settings.certificate()?;
-    let facts = x509::read(&file)?.swap_remove(0);
-    let (mut json, mut text) =
-        (cert::as_json(&facts), format!("certificate  {}\n{}", file.display(), cert::as_text(&facts)));
+pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let file = settings.certificate_path()?;
+    let facts = x509::read_certificates(&file)?.swap_remove(0);
+    let (mut json, mut text) = (
+        cert::certificate_json(&facts),
+        format!("certificate  {}\n{}", file.display(), cert::certificate_text(&facts)),
+    );
     json["certificate_file"] = file.display().to_string().into();
     json["role"] = Value::Null;
-    if !settings.names_nodes() {
-        return Ok(Report::new(json, text + "roles        not asked for: no node is named"));
+    if !settings.has_addresses() {
+        return Ok(CommandReport::new(json, text + "roles        not asked for: no node is named"));
     }
     let client = settings.client()?;
     // Every accepted certificate may make this call.
     if let Err(error) = client.seal_status().await {
         let failure = Failure::from(error);
-        failure.tell(settings.output);
-        return Ok(Report { exit: failure.exit, ..Report::new(json, text) });
+        failure.print(settings.output);
+        return Ok(CommandReport { exit: failure.exit, ..CommandReport::new(json, text) });
     }
     text += &match client.get_role(client.identity()).await {
         Ok(answer) => {
@@ -46,5 +48,5 @@ pub async fn run(settings: &Settings) -> Result<Report, Failure> {
         }
         Err(error) => format!("roles        {error}"),
     };
-    Ok(Report::new(json, text))
+    Ok(CommandReport::new(json, text))
 }

@@ -12,7 +12,7 @@ use std::path::Path;
 pub const PEM_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct CertificateFacts {
     /// One URI; none in an authority's certificate.
     pub uris: Vec<String>,
     /// DNS names and IP addresses.
@@ -32,18 +32,18 @@ pub struct Facts {
 }
 
 /// Reads all certificates of a PEM file. Fails if there is none.
-pub fn read(path: &Path) -> Result<Vec<Facts>, Failure> {
-    let text = files::text(path, PEM_BYTES_MAX)?;
-    let blocks = pem::parse_many(text.as_bytes()).map_err(|_| files::at(path, "holds no PEM"))?;
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateFacts>, Failure> {
+    let text = files::read_text(path, PEM_BYTES_MAX)?;
+    let blocks = pem::parse_many(text.as_bytes()).map_err(|_| files::file_error(path, "holds no PEM"))?;
     let certificates = blocks.iter().filter(|b| b.tag() == "CERTIFICATE");
-    let all = certificates.map(|b| facts(b.contents())).collect::<Option<Vec<_>>>();
-    all.filter(|c| !c.is_empty()).ok_or_else(|| files::at(path, "holds no certificate that can be read"))
+    let all = certificates.map(|b| parse_certificate(b.contents())).collect::<Option<Vec<_>>>();
+    all.filter(|c| !c.is_empty()).ok_or_else(|| files::file_error(path, "holds no certificate that can be read"))
 }
 
 /// Reads a certificate in DER; None if it is invalid.
-pub fn facts(der: &[u8]) -> Option<Facts> {
+pub fn parse_certificate(der: &[u8]) -> Option<CertificateFacts> {
     let fields = CertificateFields::from_der(der)?;
-    Some(Facts {
+    Some(CertificateFacts {
         uris: fields.uris().map(str::to_owned).collect(),
         hosts: fields.hosts().collect(),
         authority: fields.is_authority(),

@@ -7,18 +7,18 @@ use std::{env, error::Error, time::Duration};
 const CALL_MS: u64 = 5_000;
 
 /// A client of the nodes in `CLAVIGER_ADDR`, a list such as `127.0.0.1:7001,127.0.0.1:7011`. Does not connect yet.
-pub fn client() -> Result<Client, Box<dyn Error>> {
+pub fn client_from_env() -> Result<Client, Box<dyn Error>> {
     let files = Files {
-        ca: variable("CLAVIGER_CA")?.into(),
-        cert: variable("CLAVIGER_CERT")?.into(),
-        key: variable("CLAVIGER_KEY_FILE")?.into(),
+        ca: required_env_var("CLAVIGER_CA")?.into(),
+        cert: required_env_var("CLAVIGER_CERT")?.into(),
+        key: required_env_var("CLAVIGER_KEY_FILE")?.into(),
     };
-    let mut config = Config::new(variable("CLAVIGER_ADDR")?.parse()?, files);
+    let mut config = Config::new(required_env_var("CLAVIGER_ADDR")?.parse()?, files);
     config.deadline = Duration::from_millis(CALL_MS);
     Ok(Client::new(&config)?)
 }
 
-fn variable(name: &str) -> Result<String, String> {
+fn required_env_var(name: &str) -> Result<String, String> {
     env::var(name)
         .map_err(|_| format!("{name} is not set; `clavigerd dev` writes what to source: see client/README.md"))
 }

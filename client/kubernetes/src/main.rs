@@ -5,7 +5,7 @@ mod socket;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
 use claviger_client::{Client, Config, Files};
-use claviger_core::ciphertext::Context;
+use claviger_core::ciphertext::EncryptionContext;
 use claviger_core::name::{BadName, KeyName};
 use claviger_host::variables;
 use plugin::Plugin;
@@ -19,7 +19,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 /// kube-apiserver waits 3 s by default, and should learn the reason of a failure.
 const DEADLINE: Duration = Duration::from_secs(2);
 /// Leaves time for other nodes if the first does not answer.
-const CONNECT: Duration = Duration::from_millis(700);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The Kubernetes KMS v2 plugin of Claviger. Run it beside each kube-apiserver, of version 1.32 or newer.
 #[derive(Parser)]
@@ -30,10 +30,10 @@ struct Cli {
     #[arg(long, value_name = "FILE", default_value = "/run/claviger-kms/kms.sock")]
     socket: PathBuf,
     /// The key: tenants/TENANT/keys/KEY, or KEY in the tenant `default`. The plugin needs `encrypt` and `decrypt`.
-    #[arg(long, env = "CLAVIGER_KEY", hide_env_values = true, value_parser = key_name)]
+    #[arg(long, env = "CLAVIGER_KEY", hide_env_values = true, value_parser = parse_key_name)]
     key: KeyName,
     /// Binds ciphertexts to this Kubernetes cluster; may be repeated. Stored secrets open only with the same pairs.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_context_pair)]
     context: Vec<(String, String)>,
     /// Nodes to ask, as host:port; with several, whichever answers.
     #[arg(long, env = "CLAVIGER_ADDR", hide_env_values = true, value_name = "HOST:PORT,...")]
@@ -49,33 +49,33 @@ struct Cli {
     tls_key: PathBuf,
 }
 
-fn key_name(text: &str) -> Result<KeyName, BadName> {
+fn parse_key_name(text: &str) -> Result<KeyName, BadName> {
     if text.contains('/') { text.parse() } else { format!("tenants/default/keys/{text}").parse() }
 }
 
-fn pair(text: &str) -> Result<(String, String), &'static str> {
+fn parse_context_pair(text: &str) -> Result<(String, String), &'static str> {
     text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("write NAME=VALUE")
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let cli = Cli::from_arg_matches(&variables::without_empty(Cli::command()).get_matches())
+    let cli = Cli::from_arg_matches(&variables::ignore_empty(Cli::command()).get_matches())
         .unwrap_or_else(|usage| usage.exit());
-    run(cli).await.inspect_err(|why| log(why)).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    run(cli).await.inspect_err(|error| log(error)).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 async fn run(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
-    Context::new(&cli.context)?;
+    EncryptionContext::new(&cli.context)?;
     let files = Files { ca: cli.tls_ca, cert: cli.tls_cert, key: cli.tls_key };
     let client =
-        Client::new(&Config { deadline: DEADLINE, connect: CONNECT, ..Config::new(cli.addr.parse()?, files) })?;
+        Client::new(&Config { deadline: DEADLINE, connect: CONNECT_TIMEOUT, ..Config::new(cli.addr.parse()?, files) })?;
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let listener = socket::bind(&cli.socket).map_err(|why| format!("{}: {why}", cli.socket.display()))?;
+    let listener = socket::bind(&cli.socket).map_err(|error| format!("{}: {error}", cli.socket.display()))?;
     log(format_args!("serving {} on {}", cli.key, cli.socket.display()));
     let plugin = Plugin { client, key: cli.key.to_string(), context: cli.context };
     // No call changes anything, and kube-apiserver repeats one that is cut off.
     tokio::select! {
-        served = tonic::transport::Server::builder().serve_with_incoming(plugin.server(), UnixListenerStream::new(listener)) => served?,
+        served = tonic::transport::Server::builder().serve_with_incoming(plugin.into_server(), UnixListenerStream::new(listener)) => served?,
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }

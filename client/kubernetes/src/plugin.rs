@@ -21,13 +21,13 @@ pub struct Plugin {
 }
 
 impl Plugin {
-    pub fn server(self) -> KeyManagementServiceServer<Plugin> {
+    pub fn into_server(self) -> KeyManagementServiceServer<Plugin> {
         KeyManagementServiceServer::new(self)
     }
 
     /// The read is linearizable, so all plugins name a new version at once.
     async fn current_key_id(&self) -> Result<String, String> {
-        let key = self.client.get_key(&self.key).await.map_err(|why| why.to_string())?.key.unwrap_or_default();
+        let key = self.client.get_key(&self.key).await.map_err(|error| error.to_string())?.key.unwrap_or_default();
         let primary = key.versions.iter().find(|version| version.number == key.primary_version);
         // Older nodes do not name the states of versions.
         let is_enabled = |version: &v1::KeyVersion| {
@@ -39,57 +39,66 @@ impl Plugin {
         if key.state() != v1::KeyState::Enabled || !primary.is_some_and(is_enabled) {
             return Err(format!("{} is disabled, or its newest version is not enabled", self.key));
         }
-        Ok(key_id(&key.id, key.primary_version))
+        Ok(format_key_id(&key.id, key.primary_version))
     }
 }
 
 #[tonic::async_trait]
 impl KeyManagementService for Plugin {
     async fn status(&self, _: Request<v2::StatusRequest>) -> Result<Response<v2::StatusResponse>, Status> {
-        let (healthz, key_id) = match self.current_key_id().await.inspect_err(|why| log(format_args!("Status: {why}")))
-        {
-            Ok(key_id) => ("ok".into(), key_id),
-            Err(why) => (why, String::new()),
-        };
+        let (healthz, key_id) =
+            match self.current_key_id().await.inspect_err(|error| log(format_args!("Status: {error}"))) {
+                Ok(key_id) => ("ok".into(), key_id),
+                Err(error) => (error, String::new()),
+            };
         Ok(Response::new(v2::StatusResponse { version: "v2".into(), healthz, key_id }))
     }
 
     async fn encrypt(&self, request: Request<v2::EncryptRequest>) -> Result<Response<v2::EncryptResponse>, Status> {
-        let req = request.into_inner();
-        if req.plaintext.len() > PLAINTEXT_BYTES_MAX {
+        let request = request.into_inner();
+        if request.plaintext.len() > PLAINTEXT_BYTES_MAX {
             return Err(Status::invalid_argument("the plaintext has more than 64 KiB"));
         }
-        let made = logged("Encrypt", &req.uid, self.client.encrypt(&self.key, req.plaintext, &self.context).await)?;
-        let header = *Ciphertext::parse(&made.ciphertext).map_err(|_| Status::failed_precondition(NOT_AES))?.header();
+        let encrypted = log_and_map_error(
+            "Encrypt",
+            &request.uid,
+            self.client.encrypt(&self.key, request.plaintext, &self.context).await,
+        )?;
+        let header =
+            *Ciphertext::parse(&encrypted.ciphertext).map_err(|_| Status::failed_precondition(NOT_AES))?.header();
         Ok(Response::new(v2::EncryptResponse {
-            ciphertext: made.ciphertext.into(),
-            key_id: key_id(&header.key.0, header.version),
+            ciphertext: encrypted.ciphertext.into(),
+            key_id: format_key_id(&header.key.0, header.version),
         }))
     }
 
     /// The ciphertext names its version itself, so `key_id` is not needed.
     async fn decrypt(&self, request: Request<v2::DecryptRequest>) -> Result<Response<v2::DecryptResponse>, Status> {
-        let req = request.into_inner();
-        let done = logged("Decrypt", &req.uid, self.client.decrypt(&self.key, req.ciphertext, &self.context).await)?;
-        Ok(Response::new(v2::DecryptResponse { plaintext: done.plaintext.into() }))
+        let request = request.into_inner();
+        let decrypted = log_and_map_error(
+            "Decrypt",
+            &request.uid,
+            self.client.decrypt(&self.key, request.ciphertext, &self.context).await,
+        )?;
+        Ok(Response::new(v2::DecryptResponse { plaintext: decrypted.plaintext.into() }))
     }
 }
 
-fn key_id(key: &[u8], version: u32) -> String {
+fn format_key_id(key: &[u8], version: u32) -> String {
     format!("{}.{version}", hex::encode(key))
 }
 
 /// Logs the outcome of a call under the `uid` that the apiserver also logs, and turns an error into a gRPC status.
-fn logged<T>(call: &str, uid: &str, answer: Result<T, Error>) -> Result<T, Status> {
+fn log_and_map_error<T>(call: &str, uid: &str, answer: Result<T, Error>) -> Result<T, Status> {
     let uid: String = uid.chars().take(64).collect();
     log(format_args!("{call} uid={uid:?}: {}", answer.as_ref().map_or_else(Error::to_string, |_| "ok".into())));
-    answer.map_err(|why| {
-        let code = match &why {
+    answer.map_err(|error| {
+        let code = match &error {
             Error::Refused { code, .. } => *code,
             Error::Denied { .. } => Code::PermissionDenied,
             Error::Unavailable { .. } => Code::Unavailable,
             _ => Code::Internal,
         };
-        Status::new(code, why.to_string())
+        Status::new(code, error.to_string())
     })
 }

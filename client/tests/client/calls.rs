@@ -1,7 +1,7 @@
 //! Tests a client with nodes that answer, refuse, hang, break, or claim a wrong identity.
 
 use claviger_client::{Client, Config, Error, Files, Why};
-use claviger_fake_node::{NAME, Node, Pki, WITHOUT_MAJORITY, always, client, node};
+use claviger_fake_node::{FakeNode, NAME, TestPki, WITHOUT_MAJORITY, constant_script, new_client, start_node};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,11 +12,11 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 #[tokio::test]
 async fn a_call_moves_on_from_a_node_that_is_gone_or_sealed() {
-    let pki = Pki::new();
+    let pki = TestPki::new();
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let sealed = node(&pki, 1, always(|| Err(Status::unavailable("sealed"))));
-    let open = node(&pki, 2, always(|| Ok(7)));
-    let client = client(&pki, &[gone.to_string(), sealed.address.to_string(), open.address.to_string()], 5_000);
+    let sealed = start_node(&pki, 1, constant_script(|| Err(Status::unavailable("sealed"))));
+    let open = start_node(&pki, 2, constant_script(|| Ok(7)));
+    let client = new_client(&pki, &[gone.to_string(), sealed.address.to_string(), open.address.to_string()], 5_000);
     for _ in 0..4 {
         let sealed = client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap();
         assert_eq!((sealed.revision, sealed.ciphertext.len()), (7, 129));
@@ -28,13 +28,14 @@ async fn a_call_moves_on_from_a_node_that_is_gone_or_sealed() {
 }
 
 #[tokio::test]
-async fn what_one_node_has_shown_every_other_must_have_before_it_answers() {
-    let pki = Pki::new();
+async fn revision_seen_on_one_node_is_required_of_the_next() {
+    let pki = TestPki::new();
     // The first node answers once, and is sealed then. From there on the second one is asked.
-    let first = node(&pki, 1, Arc::new(|_, nth| if nth == 0 { Ok(41) } else { Err(Status::unavailable("sealed")) }));
-    let second = node(&pki, 2, always(|| Ok(42)));
+    let first =
+        start_node(&pki, 1, Arc::new(|_, nth| if nth == 0 { Ok(41) } else { Err(Status::unavailable("sealed")) }));
+    let second = start_node(&pki, 2, constant_script(|| Ok(42)));
     let addresses = [first.address.to_string(), second.address.to_string()];
-    let client = client(&pki, &addresses, 5_000);
+    let client = new_client(&pki, &addresses, 5_000);
     let alone = client.each();
     let (_, at_first) = alone.iter().find(|(node, _)| node.to_string() == addresses[0]).unwrap();
     assert_eq!(at_first.get_key(NAME).await.unwrap().revision, 41);
@@ -47,11 +48,11 @@ async fn what_one_node_has_shown_every_other_must_have_before_it_answers() {
 
 #[tokio::test]
 async fn far_nodes_are_asked_while_no_near_one_answers() {
-    let pki = Pki::new();
+    let pki = TestPki::new();
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     // Sealed when it is first asked, then open without a majority, then healthy.
     let looks = AtomicUsize::new(0);
-    let near = node(
+    let near = start_node(
         &pki,
         1,
         Arc::new(move |call, nth| match call.rpc {
@@ -60,28 +61,28 @@ async fn far_nodes_are_asked_while_no_near_one_answers() {
             _ => Ok(7),
         }),
     );
-    let far = [2, 3].map(|number| node(&pki, number, always(|| Ok(7))));
-    let asked_far = || far.iter().map(|node| node.count("Encrypt")).sum::<usize>();
+    let far = [2, 3].map(|number| start_node(&pki, number, constant_script(|| Ok(7))));
+    let asked_far = || far.iter().map(|node| node.count_calls("Encrypt")).sum::<usize>();
     let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
     let addresses = format!("{gone},{};{},{}", near.address, far[0].address, far[1].address);
-    let client = Client::new(&Config::new(addresses.parse().unwrap(), Files { ca: pki.ca(), cert, key })).unwrap();
+    let client = Client::new(&Config::new(addresses.parse().unwrap(), Files { ca: pki.ca_path(), cert, key })).unwrap();
     client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap();
-    assert_eq!((near.count("Encrypt"), asked_far()), (1, 1));
+    assert_eq!((near.count_calls("Encrypt"), asked_far()), (1, 1));
     let back = async {
-        while near.count("Encrypt") == 1 {
+        while near.count_calls("Encrypt") == 1 {
             client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap();
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(60), back).await.expect("it goes back to the near one that answers again");
-    assert_eq!(near.count("GetClusterStatus"), 2, "not while that one had no majority");
+    assert_eq!(near.count_calls("GetClusterStatus"), 2, "not while that one had no majority");
     let before = asked_far();
     client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap();
     assert_eq!(asked_far(), before);
 }
 
 /// The refusal of a node that never had the requested revision.
-fn never_reached(newest: u64) -> Status {
+fn unknown_revision_status(newest: u64) -> Status {
     let metadata = HashMap::from([("revision".to_owned(), newest.to_string())]);
     let details = ErrorDetails::with_error_info("bad_request", "claviger", metadata);
     Status::with_error_details(Code::InvalidArgument, "refused: this one it never had", details)
@@ -90,46 +91,46 @@ fn never_reached(newest: u64) -> Status {
 /// After a recovery, a node that was left behind never had the revisions that the client has seen.
 #[tokio::test]
 async fn a_call_moves_on_from_a_node_that_is_older_than_what_the_client_saw() {
-    let pki = Pki::new();
-    let behind = |call: &claviger_fake_node::Heard, _: usize| match call.min_revision {
+    let pki = TestPki::new();
+    let behind = |call: &claviger_fake_node::ReceivedCall, _: usize| match call.min_revision {
         0..=7 => Ok(7),
-        _ => Err(never_reached(7)),
+        _ => Err(unknown_revision_status(7)),
     };
-    let old = [1, 2].map(|number| node(&pki, number, Arc::new(behind)));
-    let newer = node(&pki, 3, always(|| Ok(99)));
+    let old = [1, 2].map(|number| start_node(&pki, number, Arc::new(behind)));
+    let newer = start_node(&pki, 3, constant_script(|| Ok(99)));
     let addresses = [&old[0], &newer, &old[1]].map(|node| node.address.to_string());
     for _ in 0..8 {
         // Each client chooses its first node at random.
-        let client = client(&pki, &addresses, 5_000);
+        let client = new_client(&pki, &addresses, 5_000);
         client.at_least(99);
         client.get_key(NAME).await.unwrap();
     }
-    let client = client(&pki, &addresses[..1], 5_000);
+    let client = new_client(&pki, &addresses[..1], 5_000);
     client.at_least(99);
     let refused = client.get_key(NAME).await.unwrap_err();
     assert!(matches!(&refused, Error::Refused { code: Code::InvalidArgument, .. }), "{refused:?}");
 }
 
 #[tokio::test]
-async fn the_cluster_is_shown_as_the_node_sees_it_that_has_heard_most() {
-    let pki = Pki::new();
-    let behind = [1, 2].map(|number| node(&pki, number, always(|| Ok(41))));
-    let newest = node(&pki, 3, always(|| Ok(42)));
+async fn newest_cluster_status_picks_the_highest_revision() {
+    let pki = TestPki::new();
+    let behind = [1, 2].map(|number| start_node(&pki, number, constant_script(|| Ok(41))));
+    let newest = start_node(&pki, 3, constant_script(|| Ok(42)));
     let hangs = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let running = behind.iter().chain([&newest]).map(|node| node.address);
     let addresses: Vec<_> = running.chain([hangs.local_addr().unwrap()]).map(|address| address.to_string()).collect();
     for _ in 0..3 {
-        let client = client(&pki, &addresses, 60_000);
+        let client = new_client(&pki, &addresses, 60_000);
         let status = tokio::time::timeout(Duration::from_secs(30), client.newest_cluster_status()).await;
         assert_eq!(status.expect("the call does not wait for a silent node").unwrap().revision, 42);
     }
 }
 
 #[tokio::test]
-async fn a_revision_that_another_program_has_seen_is_asked_for() {
-    let pki = Pki::new();
-    let node = node(&pki, 1, always(|| Ok(7)));
-    let client = client(&pki, &[node.address.to_string()], 5_000);
+async fn at_least_raises_min_revision_of_later_calls() {
+    let pki = TestPki::new();
+    let node = start_node(&pki, 1, constant_script(|| Ok(7)));
+    let client = new_client(&pki, &[node.address.to_string()], 5_000);
     client.at_least(99);
     client.get_key(NAME).await.unwrap();
     client.at_least(3);
@@ -140,11 +141,11 @@ async fn a_revision_that_another_program_has_seen_is_asked_for() {
 
 #[tokio::test]
 async fn a_change_keeps_its_request_id_over_repetitions() {
-    let pki = Pki::new();
+    let pki = TestPki::new();
     let script: claviger_fake_node::Script =
         Arc::new(|_, nth| if nth < 3 { Err(Status::unavailable("no quorum yet")) } else { Ok(9) });
-    let node = node(&pki, 1, script);
-    let client = client(&pki, &[node.address.to_string()], 5_000);
+    let node = start_node(&pki, 1, script);
+    let client = new_client(&pki, &[node.address.to_string()], 5_000);
     client.rotate_key(NAME).await.unwrap();
     client.rotate_key(NAME).await.unwrap();
     let ids: Vec<Vec<u8>> = node.calls().into_iter().map(|call| call.request_id).collect();
@@ -155,10 +156,12 @@ async fn a_change_keeps_its_request_id_over_repetitions() {
 
 #[tokio::test]
 async fn a_refusal_is_never_repeated() {
-    let pki = Pki::new();
-    let first = node(&pki, 1, always(|| Err(Status::failed_precondition("refused: the key is disabled"))));
-    let second = node(&pki, 2, always(|| Err(Status::failed_precondition("refused: the key is disabled"))));
-    let client = client(&pki, &[first.address.to_string(), second.address.to_string()], 5_000);
+    let pki = TestPki::new();
+    let first =
+        start_node(&pki, 1, constant_script(|| Err(Status::failed_precondition("refused: the key is disabled"))));
+    let second =
+        start_node(&pki, 2, constant_script(|| Err(Status::failed_precondition("refused: the key is disabled"))));
+    let client = new_client(&pki, &[first.address.to_string(), second.address.to_string()], 5_000);
     let refused = client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap_err();
     assert!(matches!(&refused, Error::Refused { message, .. } if message == "the key is disabled"), "{refused:?}");
     assert_eq!(first.calls().len() + second.calls().len(), 1);
@@ -166,22 +169,22 @@ async fn a_refusal_is_never_repeated() {
 
 #[tokio::test]
 async fn a_seal_is_sent_once_and_to_one_node() {
-    let pki = Pki::new();
-    let node = node(&pki, 1, always(|| Err(Status::unavailable("busy"))));
-    let client = client(&pki, &[node.address.to_string()], 5_000);
+    let pki = TestPki::new();
+    let node = start_node(&pki, 1, constant_script(|| Err(Status::unavailable("busy"))));
+    let client = new_client(&pki, &[node.address.to_string()], 5_000);
     let [(_, one)] = &client.each()[..] else { panic!("one node") };
     assert!(matches!(one.seal_node().await, Err(Error::Unavailable { why: Why::Other, .. })));
     assert_eq!(node.calls().len(), 1);
 }
 
 #[tokio::test]
-async fn everything_is_sealed_by_whoever_can() {
-    let pki = Pki::new();
-    let sealed = node(&pki, 1, always(|| Err(Status::unavailable("sealed"))));
-    let open = node(&pki, 2, always(|| Ok(7)));
+async fn seal_all_moves_on_to_an_open_node() {
+    let pki = TestPki::new();
+    let sealed = start_node(&pki, 1, constant_script(|| Err(Status::unavailable("sealed"))));
+    let open = start_node(&pki, 2, constant_script(|| Ok(7)));
     // The first node is chosen at random.
     for done in 1..=8 {
-        let client = client(&pki, &[sealed.address.to_string(), open.address.to_string()], 5_000);
+        let client = new_client(&pki, &[sealed.address.to_string(), open.address.to_string()], 5_000);
         assert_eq!(client.seal_all().await.unwrap().seal_epoch, 1);
         assert_eq!(open.calls().len(), done);
     }
@@ -189,12 +192,12 @@ async fn everything_is_sealed_by_whoever_can() {
 
 #[tokio::test]
 async fn a_node_that_hangs_does_not_use_up_the_time_of_the_others() {
-    let pki = Pki::new();
+    let pki = TestPki::new();
     let mute = TcpListener::bind("127.0.0.1:0").await.unwrap(); // accepts connections, but never answers
-    let open = node(&pki, 2, always(|| Ok(1)));
+    let open = start_node(&pki, 2, constant_script(|| Ok(1)));
     let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
     let addresses = format!("{},{}", mute.local_addr().unwrap(), open.address);
-    let mut config = Config::new(addresses.parse().unwrap(), Files { ca: pki.ca(), cert, key });
+    let mut config = Config::new(addresses.parse().unwrap(), Files { ca: pki.ca_path(), cert, key });
     config.connect = Duration::from_millis(100);
     for _ in 0..16 {
         // Each client chooses its first node at random.
@@ -205,30 +208,30 @@ async fn a_node_that_hangs_does_not_use_up_the_time_of_the_others() {
 }
 
 #[tokio::test]
-async fn many_calls_at_once_wait_for_one_that_dials_and_not_for_one_another() {
-    let pki = Pki::new();
+async fn concurrent_calls_share_one_dial() {
+    let pki = TestPki::new();
     let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let open = node(&pki, 2, always(|| Ok(1)));
+    let open = start_node(&pki, 2, constant_script(|| Ok(1)));
     let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
     let addresses = format!("{},{}", mute.local_addr().unwrap(), open.address);
-    let mut config = Config::new(addresses.parse().unwrap(), Files { ca: pki.ca(), cert, key });
+    let mut config = Config::new(addresses.parse().unwrap(), Files { ca: pki.ca_path(), cert, key });
     // One after another, these calls would need more time than they have.
     (config.connect, config.deadline) = (Duration::from_millis(300), Duration::from_secs(6));
     for _ in 0..16 {
         let client = Client::new(&config).unwrap();
         let one = || async { client.encrypt(NAME, b"x".to_vec(), &[]).await.map(drop) };
-        let came = futures_util::future::join_all((0..64).map(|_| one())).await;
-        assert!(came.iter().all(Result::is_ok), "{came:?}");
+        let results = futures_util::future::join_all((0..64).map(|_| one())).await;
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
     }
     assert!(tokio::time::timeout(Duration::from_secs(1), mute.accept()).await.is_ok(), "one of them began there");
 }
 
 #[tokio::test]
 async fn a_node_that_falls_silent_on_a_live_connection_is_left_for_one_that_answers() {
-    let pki = Pki::new();
-    let silent = node(&pki, 1, Arc::new(|_, nth| Ok(if nth == 0 { 1 } else { claviger_fake_node::HANGS })));
-    let open = node(&pki, 2, always(|| Ok(2)));
-    let client = client(&pki, &[silent.address.to_string(), open.address.to_string()], 6_000);
+    let pki = TestPki::new();
+    let silent = start_node(&pki, 1, Arc::new(|_, nth| Ok(if nth == 0 { 1 } else { claviger_fake_node::HANGS })));
+    let open = start_node(&pki, 2, constant_script(|| Ok(2)));
+    let client = new_client(&pki, &[silent.address.to_string(), open.address.to_string()], 6_000);
     // The node that has answered is asked first from then on.
     let (_, alone) = client.each().swap_remove(0);
     alone.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap();
@@ -239,12 +242,12 @@ async fn a_node_that_falls_silent_on_a_live_connection_is_left_for_one_that_answ
 
 #[tokio::test]
 async fn a_short_deadline_leaves_time_for_another_node() {
-    let pki = Pki::new();
-    let silent = node(&pki, 1, always(|| Ok(claviger_fake_node::HANGS)));
-    let open = node(&pki, 2, always(|| Ok(2)));
+    let pki = TestPki::new();
+    let silent = start_node(&pki, 1, constant_script(|| Ok(claviger_fake_node::HANGS)));
+    let open = start_node(&pki, 2, constant_script(|| Ok(2)));
     // The first node is chosen at random.
     for _ in 0..8 {
-        let client = client(&pki, &[silent.address.to_string(), open.address.to_string()], 1_000);
+        let client = new_client(&pki, &[silent.address.to_string(), open.address.to_string()], 1_000);
         for _ in 0..3 {
             assert_eq!(client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap().revision, 2);
         }
@@ -253,10 +256,10 @@ async fn a_short_deadline_leaves_time_for_another_node() {
 }
 
 #[tokio::test]
-async fn a_call_ends_at_its_deadline_and_tells_whom_it_tried() {
-    let pki = Pki::new();
-    let node = node(&pki, 1, always(|| Err(Status::unavailable("unavailable: no majority"))));
-    let client = client(&pki, &[node.address.to_string()], 300);
+async fn a_call_ends_at_its_deadline_and_lists_its_attempts() {
+    let pki = TestPki::new();
+    let node = start_node(&pki, 1, constant_script(|| Err(Status::unavailable("unavailable: no majority"))));
+    let client = new_client(&pki, &[node.address.to_string()], 300);
     let started = std::time::Instant::now();
     let late = client.get_key(NAME).await.unwrap_err();
     assert!(started.elapsed() < Duration::from_secs(2));
@@ -267,10 +270,10 @@ async fn a_call_ends_at_its_deadline_and_tells_whom_it_tried() {
 
 #[tokio::test]
 async fn a_call_survives_the_death_of_the_node_that_answered() {
-    let pki = Pki::new();
-    let first = node(&pki, 1, always(|| Ok(1)));
-    let second = node(&pki, 2, always(|| Ok(2)));
-    let client = client(&pki, &[first.address.to_string(), second.address.to_string()], 5_000);
+    let pki = TestPki::new();
+    let first = start_node(&pki, 1, constant_script(|| Ok(1)));
+    let second = start_node(&pki, 2, constant_script(|| Ok(2)));
+    let client = new_client(&pki, &[first.address.to_string(), second.address.to_string()], 5_000);
     client.get_key(NAME).await.unwrap();
     let survivor = if first.calls().is_empty() {
         drop(second);
@@ -284,11 +287,11 @@ async fn a_call_survives_the_death_of_the_node_that_answered() {
 }
 
 /// A call to a node with this certificate must fail before the node receives it.
-async fn refused_certificate(uris: &[&str], until: i32, wanted: &str) {
-    let pki = Pki::new();
+async fn assert_node_certificate_refused(uris: &[&str], until: i32, wanted: &str) {
+    let pki = TestPki::new();
     let certificate = pki.issue("odd", uris, until);
-    let odd = Node::start(&pki, &certificate, claviger_client::v1::SealState::Open, always(|| Ok(1)));
-    let client = client(&pki, &[odd.address.to_string()], 2_000);
+    let odd = FakeNode::start(&pki, &certificate, claviger_client::v1::SealState::Open, constant_script(|| Ok(1)));
+    let client = new_client(&pki, &[odd.address.to_string()], 2_000);
     let refused = client.get_key(NAME).await.unwrap_err();
     let Error::Unavailable { why: Why::Unreachable, message, .. } = refused else { panic!("{refused:?}") };
     assert!(message.contains(wanted), "{message}");
@@ -296,26 +299,27 @@ async fn refused_certificate(uris: &[&str], until: i32, wanted: &str) {
 }
 
 #[tokio::test]
-async fn refuses_servers_that_are_no_nodes() {
+async fn refuses_servers_without_a_valid_node_certificate() {
     let node = "spiffe://example.org/claviger/node/1";
-    refused_certificate(&["spiffe://example.org/claviger/service/app"], 4000, "not a node's").await;
-    refused_certificate(&[node, "spiffe://example.org/claviger/node/2"], 4000, "must have exactly one URI").await;
-    refused_certificate(&[], 4000, "must have exactly one URI").await;
-    refused_certificate(&[node], 2001, "expired").await;
+    assert_node_certificate_refused(&["spiffe://example.org/claviger/service/app"], 4000, "not a node's").await;
+    assert_node_certificate_refused(&[node, "spiffe://example.org/claviger/node/2"], 4000, "must have exactly one URI")
+        .await;
+    assert_node_certificate_refused(&[], 4000, "must have exactly one URI").await;
+    assert_node_certificate_refused(&[node], 2001, "expired").await;
 }
 
 /// A node checks a certificate after the handshake is over for the client. The user must see its reason at once.
 #[tokio::test]
-async fn refuses_a_certificate_that_no_node_takes_and_says_why() {
-    let (pki, other) = (Pki::new(), Pki::new());
-    let node = node(&pki, 1, always(|| Ok(1)));
+async fn refuses_an_invalid_client_certificate_and_says_why() {
+    let (pki, other) = (TestPki::new(), TestPki::new());
+    let node = start_node(&pki, 1, constant_script(|| Ok(1)));
     for (issuer, years, why) in [
         (&pki, 1975..2001, "it has expired; it is valid from 1975-01-01T00:00:00Z to 2001-01-01T00:00:00Z"),
         (&pki, 3000..4000, "it is not valid yet; it is valid from 3000-01-01T00:00:00Z"),
         (&other, 1975..4000, "that node does not know its issuer, \"CN=test authority"),
     ] {
-        let (cert, key) = issuer.issue_for("odd", &["spiffe://example.org/claviger/service/app"], years);
-        let files = Files { ca: pki.ca(), cert: cert.clone(), key };
+        let (cert, key) = issuer.issue_for_years("odd", &["spiffe://example.org/claviger/service/app"], years);
+        let files = Files { ca: pki.ca_path(), cert: cert.clone(), key };
         let mut config = Config::new(node.address.to_string().parse().unwrap(), files);
         config.deadline = Duration::from_secs(60);
         let client = Client::new(&config).unwrap();
@@ -334,10 +338,10 @@ async fn refuses_a_certificate_that_no_node_takes_and_says_why() {
 
 #[tokio::test]
 async fn a_renewed_certificate_needs_no_restart() {
-    let (pki, uris) = (Pki::new(), ["spiffe://example.org/claviger/service/app"]);
-    let node = node(&pki, 1, always(|| Ok(7)));
+    let (pki, uris) = (TestPki::new(), ["spiffe://example.org/claviger/service/app"]);
+    let node = start_node(&pki, 1, constant_script(|| Ok(7)));
     let (cert, key) = pki.issue("caller", &uris, 1990);
-    let files = Files { ca: pki.ca(), cert: cert.clone(), key };
+    let files = Files { ca: pki.ca_path(), cert: cert.clone(), key };
     let client = Client::new(&Config::new(node.address.to_string().parse().unwrap(), files)).unwrap();
     assert!(matches!(client.get_key(NAME).await, Err(Error::Denied { .. })), "it has expired");
     std::fs::write(&cert, "not written to its end").unwrap();
@@ -348,9 +352,9 @@ async fn a_renewed_certificate_needs_no_restart() {
 
 #[tokio::test]
 async fn refuses_a_node_of_another_authority() {
-    let (ours, theirs) = (Pki::new(), Pki::new());
-    let foreign = node(&theirs, 1, always(|| Ok(1)));
-    let refused = client(&ours, &[foreign.address.to_string()], 2_000).get_key(NAME).await.unwrap_err();
+    let (ours, theirs) = (TestPki::new(), TestPki::new());
+    let foreign = start_node(&theirs, 1, constant_script(|| Ok(1)));
+    let refused = new_client(&ours, &[foreign.address.to_string()], 2_000).get_key(NAME).await.unwrap_err();
     assert!(refused.to_string().contains("not from the configured CA"), "{refused}");
     assert!(foreign.calls().is_empty());
 }
@@ -358,20 +362,23 @@ async fn refuses_a_node_of_another_authority() {
 #[test]
 fn refuses_files_that_are_wrong_and_says_which() {
     use std::os::unix::fs::PermissionsExt;
-    let pki = Pki::new();
+    let pki = TestPki::new();
     let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
     let (other_cert, other_key) = pki.issue("other", &[], 4000);
-    let told = |ca: &std::path::Path, cert: &std::path::Path, key: &std::path::Path| {
+    let config_error = |ca: &std::path::Path, cert: &std::path::Path, key: &std::path::Path| {
         let files = Files { ca: ca.into(), cert: cert.into(), key: key.into() };
         let config = Config::new("127.0.0.1:1".parse().unwrap(), files);
         Client::new(&config).err().map(|e| e.to_string()).unwrap_or_default()
     };
     let absent = pki.folder.path().join("absent");
-    assert_eq!(told(&pki.ca(), &cert, &key), "");
-    assert!(told(&absent, &cert, &key).contains("absent: No such file"));
-    assert!(told(&key, &cert, &key).contains("caller.key: holds no certificate"));
-    assert!(told(&pki.ca(), &cert, &other_key).contains("other.key: is not the key of the certificate"));
-    assert!(told(&pki.ca(), &other_cert, &other_key).contains("other.crt: must name its owner in exactly one URI"));
+    assert_eq!(config_error(&pki.ca_path(), &cert, &key), "");
+    assert!(config_error(&absent, &cert, &key).contains("absent: No such file"));
+    assert!(config_error(&key, &cert, &key).contains("caller.key: holds no certificate"));
+    assert!(config_error(&pki.ca_path(), &cert, &other_key).contains("other.key: is not the key of the certificate"));
+    assert!(
+        config_error(&pki.ca_path(), &other_cert, &other_key)
+            .contains("other.crt: must name its owner in exactly one URI")
+    );
     std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o644)).unwrap();
-    assert!(told(&pki.ca(), &cert, &key).contains("chmod 600"));
+    assert!(config_error(&pki.ca_path(), &cert, &key).contains("chmod 600"));
 }

@@ -1,7 +1,7 @@
 //! Tests how soon a client with default settings leaves silent nodes, and that it sends no copies to healthy ones.
 
 use claviger_client::{Client, Config, Files};
-use claviger_fake_node::{HANGS, NAME, NO_ANSWER, Node, Pki, always, node};
+use claviger_fake_node::{FakeNode, HANGS, NAME, NO_ANSWER, TestPki, constant_script, start_node};
 use futures_util::future::join_all;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use tonic::Status;
 
 const BOUND: Duration = Duration::from_secs(2);
 
-fn connect(pki: &Pki, addresses: &str) -> Client {
+fn connect(pki: &TestPki, addresses: &str) -> Client {
     let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
-    Client::new(&Config::new(addresses.parse().unwrap(), Files { ca: pki.ca(), cert, key })).unwrap()
+    Client::new(&Config::new(addresses.parse().unwrap(), Files { ca: pki.ca_path(), cert, key })).unwrap()
 }
 
 /// A client of both nodes that has a connection to `first`, and asks it first.
-async fn connect_to_first(pki: &Pki, first: &Node, second: &Node) -> Client {
+async fn connect_to_first(pki: &TestPki, first: &FakeNode, second: &FakeNode) -> Client {
     let client = connect(pki, &format!("{},{}", first.address, second.address));
     client.each()[0].1.get_key(NAME).await.unwrap();
     client
@@ -32,20 +32,20 @@ fn listen_silently(count: usize) -> (Vec<TcpListener>, String) {
 }
 
 /// A node that stops altogether for `pause` at each call of `rpc`.
-fn slow_node(pki: &Pki, number: u64, rpc: &'static str, pause: Duration) -> Node {
-    let script = move |call: &claviger_fake_node::Heard, _| {
+fn slow_node(pki: &TestPki, number: u64, rpc: &'static str, pause: Duration) -> FakeNode {
+    let script = move |call: &claviger_fake_node::ReceivedCall, _| {
         if call.rpc == rpc {
             std::thread::sleep(pause);
         }
         Ok(1)
     };
-    node(pki, number, Arc::new(script))
+    start_node(pki, number, Arc::new(script))
 }
 
 #[tokio::test]
 async fn a_new_client_reaches_the_far_region_past_five_silent_nodes() {
-    let pki = Pki::new();
-    let ((_listeners, near), far) = (listen_silently(5), node(&pki, 6, always(|| Ok(7))));
+    let pki = TestPki::new();
+    let ((_listeners, near), far) = (listen_silently(5), start_node(&pki, 6, constant_script(|| Ok(7))));
     let addresses = format!("{near};{}", far.address);
     timeout(BOUND, connect(&pki, &addresses).get_key(NAME)).await.unwrap().unwrap();
     timeout(BOUND, connect(&pki, &addresses).seal_node()).await.unwrap().unwrap();
@@ -54,30 +54,30 @@ async fn a_new_client_reaches_the_far_region_past_five_silent_nodes() {
 
 #[tokio::test]
 async fn a_change_goes_to_the_next_node_under_the_same_request_id() {
-    let pki = Pki::new();
-    let (paused, open) = (slow_node(&pki, 1, "RotateKey", 2 * BOUND), node(&pki, 2, always(|| Ok(2))));
+    let pki = TestPki::new();
+    let (paused, open) = (slow_node(&pki, 1, "RotateKey", 2 * BOUND), start_node(&pki, 2, constant_script(|| Ok(2))));
     let client = connect_to_first(&pki, &paused, &open).await;
     for _ in 0..2 {
         timeout(BOUND, client.rotate_key(NAME)).await.unwrap().unwrap();
     }
-    assert_eq!(paused.count("RotateKey"), 1, "the client stays with the node that answered");
+    assert_eq!(paused.count_calls("RotateKey"), 1, "the client stays with the node that answered");
     assert_eq!(paused.calls()[1].request_id, open.calls()[0].request_id);
 }
 
 #[tokio::test]
 async fn a_node_without_a_leader_is_asked_again_while_the_first_one_hangs() {
-    let pki = Pki::new();
-    let paused = node(&pki, 1, Arc::new(|_, nth| Ok(if nth == 0 { 1 } else { HANGS })));
+    let pki = TestPki::new();
+    let paused = start_node(&pki, 1, Arc::new(|_, nth| Ok(if nth == 0 { 1 } else { HANGS })));
     let electing =
-        node(&pki, 2, Arc::new(|_, nth| if nth < 3 { Err(Status::unavailable("no leader")) } else { Ok(2) }));
+        start_node(&pki, 2, Arc::new(|_, nth| if nth < 3 { Err(Status::unavailable("no leader")) } else { Ok(2) }));
     let client = connect_to_first(&pki, &paused, &electing).await;
     timeout(BOUND, client.encrypt(NAME, b"x".to_vec(), &[])).await.unwrap().unwrap();
-    assert_eq!(paused.count("Encrypt"), 1);
+    assert_eq!(paused.count_calls("Encrypt"), 1);
 }
 
 #[tokio::test]
 async fn calls_leave_the_shared_stream_of_a_silent_node() {
-    let pki = Pki::new();
+    let pki = TestPki::new();
     let pauses = Arc::new(AtomicBool::new(false));
     let flag = pauses.clone();
     let script = move || {
@@ -86,21 +86,22 @@ async fn calls_leave_the_shared_stream_of_a_silent_node() {
         }
         Ok(1)
     };
-    let (first, second) = (node(&pki, 1, always(script)), node(&pki, 2, always(|| Ok(1))));
+    let (first, second) =
+        (start_node(&pki, 1, constant_script(script)), start_node(&pki, 2, constant_script(|| Ok(1))));
     let client = connect_to_first(&pki, &first, &second).await;
     let many = || join_all((0..32).map(|_| client.encrypt(NAME, b"x".to_vec(), &[])));
     for _ in 0..10 {
         many().await;
     }
-    assert_eq!(first.count("Pipeline"), 1);
+    assert_eq!(first.count_calls("Pipeline"), 1);
     pauses.store(true, Ordering::Relaxed);
     assert!(timeout(BOUND, many()).await.unwrap().iter().all(Result::is_ok));
 }
 
 #[tokio::test]
-async fn a_slow_call_is_not_copied_while_its_node_answers_others() {
-    let pki = Pki::new();
-    let [busy, other] = [1, 2].map(|number| node(&pki, number, always(|| Ok(1))));
+async fn a_slow_call_is_not_hedged_while_its_node_answers_others() {
+    let pki = TestPki::new();
+    let [busy, other] = [1, 2].map(|number| start_node(&pki, number, constant_script(|| Ok(1))));
     let client = connect_to_first(&pki, &busy, &other).await;
     let others = async {
         for _ in 0..50 {
@@ -110,13 +111,13 @@ async fn a_slow_call_is_not_copied_while_its_node_answers_others() {
     };
     tokio::select! {
         answer = client.encrypt(NAME, NO_ANSWER, &[]) => panic!("{answer:?}"),
-        () = others => assert_eq!(other.count("Encrypt"), 0),
+        () = others => assert_eq!(other.count_calls("Encrypt"), 0),
     }
 }
 
 #[tokio::test]
-async fn a_long_link_is_not_taken_for_silence_again() {
-    let pki = Pki::new();
+async fn high_latency_is_learned_and_not_hedged() {
+    let pki = TestPki::new();
     let [first, second] = [1, 2].map(|number| slow_node(&pki, number, "GetKey", Duration::from_millis(450)));
     let client = connect_to_first(&pki, &first, &second).await;
     for _ in 0..3 {
@@ -127,28 +128,30 @@ async fn a_long_link_is_not_taken_for_silence_again() {
 
 #[tokio::test]
 async fn a_slow_near_node_does_not_lose_its_client_to_a_far_one() {
-    let pki = Pki::new();
-    let (near, far) = (slow_node(&pki, 1, "RotateKey", Duration::from_millis(450)), node(&pki, 2, always(|| Ok(1))));
+    let pki = TestPki::new();
+    let (near, far) =
+        (slow_node(&pki, 1, "RotateKey", Duration::from_millis(450)), start_node(&pki, 2, constant_script(|| Ok(1))));
     let client = connect(&pki, &format!("{};{}", near.address, far.address));
     for (_, alone) in client.each() {
         alone.get_key(NAME).await.unwrap();
     }
     client.rotate_key(NAME).await.unwrap();
-    assert_eq!(far.count("RotateKey"), 0);
+    assert_eq!(far.count_calls("RotateKey"), 0);
 }
 
 #[tokio::test]
 async fn a_call_that_must_not_run_twice_at_once_waits_for_its_node() {
-    let pki = Pki::new();
-    let (slow, other) = (slow_node(&pki, 1, "SealAll", Duration::from_millis(800)), node(&pki, 2, always(|| Ok(1))));
+    let pki = TestPki::new();
+    let (slow, other) =
+        (slow_node(&pki, 1, "SealAll", Duration::from_millis(800)), start_node(&pki, 2, constant_script(|| Ok(1))));
     connect_to_first(&pki, &slow, &other).await.seal_all().await.unwrap();
-    assert_eq!((slow.count("SealAll"), other.count("SealAll")), (1, 0));
+    assert_eq!((slow.count_calls("SealAll"), other.count_calls("SealAll")), (1, 0));
 }
 
 #[tokio::test]
 async fn a_series_of_calls_to_all_nodes_waits_once_for_the_lost_ones() {
-    let pki = Pki::new();
-    let ((_listeners, lost), open) = (listen_silently(3), node(&pki, 4, always(|| Ok(7))));
+    let pki = TestPki::new();
+    let ((_listeners, lost), open) = (listen_silently(3), start_node(&pki, 4, constant_script(|| Ok(7))));
     let client = connect(&pki, &format!("{lost},{}", open.address));
     let series = async {
         for _ in 0..5 {

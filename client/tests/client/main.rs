@@ -1,6 +1,6 @@
 //! Tests the client library against fake nodes.
 
+mod batches_and_pipelines;
 mod calls;
 mod hedging;
-mod many;
 mod streams;

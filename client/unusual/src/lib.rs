@@ -30,7 +30,7 @@ pub const LIMITS: Limits = Limits { factor: 3, decryptions_min: 300, refusals_mi
 
 /// What an audit record means to the rules.
 #[derive(Clone, Copy, Debug)]
-pub enum Event<'a> {
+pub enum UsageEvent<'a> {
     /// A use of a key. `decryptions` is 0 for other uses.
     Used {
         caller: &'a str,
@@ -87,38 +87,40 @@ pub struct Usage {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct CallerUsage {
     rights_changed: BTreeSet<Day>,
-    refusals: Counts,
+    refusals: HourlyCounts,
     /// Decryptions by key. An hour with other uses only is there with 0.
-    keys: BTreeMap<String, Counts>,
+    keys: BTreeMap<String, HourlyCounts>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Counts(BTreeMap<Hour, u64>);
+struct HourlyCounts(BTreeMap<Hour, u64>);
 
 impl Usage {
-    pub fn add(&mut self, hour: Hour, event: Event<'_>) {
+    pub fn add(&mut self, hour: Hour, event: UsageEvent<'_>) {
         self.began = Some(self.began.map_or(hour, |began| began.min(hour)));
         match event {
-            Event::Used { caller, key, decryptions } => {
-                entry(&mut entry(&mut self.callers, caller).keys, key).add(hour, decryptions)
+            UsageEvent::Used { caller, key, decryptions } => {
+                entry_or_default(&mut entry_or_default(&mut self.callers, caller).keys, key).add(hour, decryptions)
             }
-            Event::Refused { caller, calls } => entry(&mut self.callers, caller).refusals.add(hour, calls),
-            Event::RightsChanged { identity } => {
-                _ = entry(&mut self.callers, identity).rights_changed.insert(hour / 24)
+            UsageEvent::Refused { caller, calls } => {
+                entry_or_default(&mut self.callers, caller).refusals.add(hour, calls)
             }
-            Event::KeyCreated { key } => _ = self.keys_created.insert(key.to_owned(), hour / 24),
-            Event::Other => {}
+            UsageEvent::RightsChanged { identity } => {
+                _ = entry_or_default(&mut self.callers, identity).rights_changed.insert(hour / 24)
+            }
+            UsageEvent::KeyCreated { key } => _ = self.keys_created.insert(key.to_owned(), hour / 24),
+            UsageEvent::Other => {}
         }
     }
 
     /// The first hour in which anything can be found. None without any event.
-    pub fn learned_at(&self) -> Option<Hour> {
+    pub fn learning_end(&self) -> Option<Hour> {
         self.began.map(|began| began + LEARNING_DAYS * 24)
     }
 
     /// Everything unusual from the hour `from` on, oldest first.
     pub fn findings(&self, limits: &Limits, from: Hour) -> Vec<Finding> {
-        let (from, mut all) = (from.max(self.learned_at().unwrap_or_default()), Vec::new());
+        let (from, mut all) = (from.max(self.learning_end().unwrap_or_default()), Vec::new());
         for (caller, usage) in &self.callers {
             let mut note = |rule, key: Option<&String>, first: Option<(Hour, u64)>, most_before| {
                 all.extend(first.map(|(hour, count)| Finding {
@@ -130,19 +132,23 @@ impl Usage {
                     most_before,
                 }));
             };
-            for (day, most) in usage.refusals.days(from) {
+            for (day, most) in usage.refusals.days_with_history_peak(from) {
                 let most = most.unwrap_or_default();
                 let limit = most.saturating_mul(limits.factor).max(limits.refusals_min);
-                note(Rule::ManyRefusals, None, usage.refusals.first_above(limit, day, from), most);
+                note(Rule::ManyRefusals, None, usage.refusals.first_hour_above(limit, day, from), most);
             }
             for (key, counts) in &usage.keys {
-                for (day, most) in counts.days(from).into_iter().filter(|(day, _)| !self.is_new(usage, key, *day)) {
+                for (day, most) in counts
+                    .days_with_history_peak(from)
+                    .into_iter()
+                    .filter(|(day, _)| !self.is_in_learning_period(usage, key, *day))
+                {
                     if most.is_none() {
-                        note(Rule::FirstUse, Some(key), counts.first_above(0, day, from), 0);
+                        note(Rule::FirstUse, Some(key), counts.first_hour_above(0, day, from), 0);
                     }
                     let most = most.unwrap_or_default();
                     let limit = most.saturating_mul(limits.factor).max(limits.decryptions_min);
-                    note(Rule::ManyDecryptions, Some(key), counts.first_above(limit, day, from), most);
+                    note(Rule::ManyDecryptions, Some(key), counts.first_hour_above(limit, day, from), most);
                 }
             }
         }
@@ -152,7 +158,7 @@ impl Usage {
 
     /// True if the key or the caller's rights are new, and the caller did not use the key before. A change of rights does not excuse
     /// the keys that a caller has used for long.
-    fn is_new(&self, caller: &CallerUsage, key: &str, day: Day) -> bool {
+    fn is_in_learning_period(&self, caller: &CallerUsage, key: &str, day: Day) -> bool {
         let week = day.saturating_sub(LEARNING_DAYS)..=day;
         let changed = caller.rights_changed.range(week.clone()).next().is_some()
             || self.keys_created.get(key).is_some_and(|created| week.contains(created));
@@ -173,21 +179,21 @@ impl Usage {
 }
 
 /// Allocates the name only if it is new.
-fn entry<'a, T: Default>(map: &'a mut BTreeMap<String, T>, name: &str) -> &'a mut T {
+fn entry_or_default<'a, T: Default>(map: &'a mut BTreeMap<String, T>, name: &str) -> &'a mut T {
     if !map.contains_key(name) {
         map.insert(name.to_owned(), T::default());
     }
     map.get_mut(name).expect("it was just inserted")
 }
 
-impl Counts {
+impl HourlyCounts {
     fn add(&mut self, hour: Hour, calls: u64) {
         let count = self.0.entry(hour).or_default();
         *count = count.saturating_add(calls);
     }
 
     /// The count of the busiest hour of each day, from the day `from` on.
-    fn peaks(&self, from: Day) -> BTreeMap<Day, (u64, Hour)> {
+    fn daily_peaks(&self, from: Day) -> BTreeMap<Day, (u64, Hour)> {
         let mut peaks = BTreeMap::new();
         for (hour, count) in self.0.range(from * 24..) {
             let peak = peaks.entry(hour / 24).or_insert((*count, *hour));
@@ -198,20 +204,20 @@ impl Counts {
 
     /// Each day with calls, from the day of the hour `from` on, with the count of the busiest hour in its history, if
     /// there were calls in it.
-    fn days(&self, from: Hour) -> Vec<(Day, Option<u64>)> {
-        let peaks = self.peaks((from / 24).saturating_sub(HISTORY_DAYS));
+    fn days_with_history_peak(&self, from: Hour) -> Vec<(Day, Option<u64>)> {
+        let peaks = self.daily_peaks((from / 24).saturating_sub(HISTORY_DAYS));
         let most = |day: Day| peaks.range(day.saturating_sub(HISTORY_DAYS)..day).map(|(_, (count, _))| *count).max();
         peaks.range(from / 24..).map(|(day, _)| (*day, most(*day))).collect()
     }
 
-    fn first_above(&self, limit: u64, day: Day, from: Hour) -> Option<(Hour, u64)> {
+    fn first_hour_above(&self, limit: u64, day: Day, from: Hour) -> Option<(Hour, u64)> {
         let mut hours = self.0.range(from.max(day * 24)..(day + 1) * 24);
         hours.find(|(_, count)| **count > limit).map(|(hour, count)| (*hour, *count))
     }
 
     /// False if nothing is left.
     fn compact(&mut self, oldest: Day, whole_from: Day) -> bool {
-        let peaks = self.peaks(oldest);
+        let peaks = self.daily_peaks(oldest);
         self.0
             .retain(|hour, _| hour / 24 >= whole_from || peaks.get(&(hour / 24)).is_some_and(|(_, peak)| peak == hour));
         !self.0.is_empty()

@@ -2,7 +2,7 @@
 
 use clap::{Parser, Subcommand};
 use claviger_harness::Result;
-use claviger_harness::tale::say;
+use claviger_harness::narrator::print_line;
 use claviger_jepsen::checker::{self, Validity, Verdict};
 use claviger_jepsen::run::{RunArgs, run};
 use claviger_jepsen::workload::{self, ClientArgs};
@@ -30,8 +30,8 @@ enum Verb {
 
 fn main() -> ExitCode {
     let outcome: Result<ExitCode> = match Cli::parse().verb {
-        Verb::Run(args) => run(&args).map(report),
-        Verb::Check { folder } => checker::check_folder(&folder).map(report),
+        Verb::Run(args) => run(&args).map(print_verdict),
+        Verb::Check { folder } => checker::check_folder(&folder).map(print_verdict),
         Verb::Client(args) => workload::run_client(args).map(|()| ExitCode::SUCCESS),
     };
     outcome.unwrap_or_else(|error| {
@@ -40,8 +40,8 @@ fn main() -> ExitCode {
     })
 }
 
-fn report(verdict: Verdict) -> ExitCode {
-    say(&verdict);
+fn print_verdict(verdict: Verdict) -> ExitCode {
+    print_line(&verdict);
     ExitCode::from(match verdict.validity {
         Validity::Valid => 0,
         Validity::Invalid => 1,

@@ -1,8 +1,8 @@
 //! `make powercut`: cuts the power under real nodes. Exits with status 0 only if no guarantee was violated.
 
 use clap::{Parser, ValueEnum};
-use claviger_harness::tale::say;
-use claviger_jepsen::power::{Part, Tally, rights, run};
+use claviger_harness::narrator::print_line;
+use claviger_jepsen::power::{PowerTestPart, PowerTestSummary, prerequisites, run};
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -28,12 +28,12 @@ enum Only {
 }
 
 impl Cli {
-    fn parts(&self) -> Vec<Part> {
+    fn selected_parts(&self) -> Vec<PowerTestPart> {
         match self.only {
-            None => vec![Part::Cuts, Part::Liars, Part::Damage],
-            Some(Only::Cuts) => vec![Part::Cuts],
-            Some(Only::Liars) => vec![Part::Liars],
-            Some(Only::Damage) => vec![Part::Damage],
+            None => vec![PowerTestPart::Cuts, PowerTestPart::Liars, PowerTestPart::Damage],
+            Some(Only::Cuts) => vec![PowerTestPart::Cuts],
+            Some(Only::Liars) => vec![PowerTestPart::Liars],
+            Some(Only::Damage) => vec![PowerTestPart::Damage],
         }
     }
 }
@@ -41,19 +41,19 @@ impl Cli {
 #[tokio::main]
 async fn main() -> ExitCode {
     let cli = Cli::parse();
-    let missing = rights::missing();
+    let missing = prerequisites::find_missing();
     if !missing.is_empty() {
-        return unable(&missing);
+        return report_missing_requirements(&missing);
     }
-    let seed = cli.seed.unwrap_or_else(by_the_clock);
-    say(format_args!(
+    let seed = cli.seed.unwrap_or_else(seed_from_clock);
+    print_line(format_args!(
         "powercut: seed {seed}: {} cuts of three nodes; make powercut SEED={seed} draws the same",
         cli.cuts
     ));
-    match run(seed, cli.cuts, &cli.parts()).await {
-        Ok(tally) => told(tally),
-        Err(trouble) => {
-            say(format_args!("powercut: FAILED with seed {seed}: {trouble}"));
+    match run(seed, cli.cuts, &cli.selected_parts()).await {
+        Ok(tally) => report_tally(tally),
+        Err(error) => {
+            print_line(format_args!("powercut: FAILED with seed {seed}: {error}"));
             ExitCode::FAILURE
         }
     }
@@ -61,18 +61,18 @@ async fn main() -> ExitCode {
 
 /// Prints the missing requirements. In CI, where all of them must be installed, the test then fails; elsewhere it is
 /// skipped.
-fn unable(missing: &[String]) -> ExitCode {
-    let must = std::env::var("CI").is_ok_and(|word| word == "true");
-    say(format_args!("powercut: {}, because these are missing:", if must { "FAILED" } else { "skipped" }));
-    missing.iter().for_each(|what| say(format_args!("  {what}")));
-    if must { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+fn report_missing_requirements(missing: &[String]) -> ExitCode {
+    let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
+    print_line(format_args!("powercut: {}, because these are missing:", if is_ci { "FAILED" } else { "skipped" }));
+    missing.iter().for_each(|what| print_line(format_args!("  {what}")));
+    if is_ci { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-fn told(Tally { cuts, violations }: Tally) -> ExitCode {
-    say(format_args!("powercut: {cuts} cuts, {violations} violations"));
+fn report_tally(PowerTestSummary { cuts, violations }: PowerTestSummary) -> ExitCode {
+    print_line(format_args!("powercut: {cuts} cuts, {violations} violations"));
     if violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn by_the_clock() -> u64 {
+fn seed_from_clock() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }

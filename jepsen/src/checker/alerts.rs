@@ -42,7 +42,7 @@ pub fn check(history: &History) -> CheckerVerdict {
             span.from = span.from.max(first_scrape);
         }
         let delay = ALERT_DELAY_MAX + if span.works { 0 } else { shortest_for };
-        let due: Vec<_> = observations.iter().filter(|seen| span.covers(seen, delay)).collect();
+        let due: Vec<_> = observations.iter().filter(|seen| span.covers_after_delay(seen, delay)).collect();
         compared += due.len();
         long_outages += usize::from(!span.works && !due.is_empty());
         let Some(wrong) = due.iter().find(|seen| outage_alerts(seen).is_empty() != span.works) else { continue };
@@ -69,8 +69,8 @@ mod tests {
     use std::ops::Range;
 
     /// The only node fails from 10 s to 80 s.
-    fn check_with(alert: &str, firing_ms: Range<u64>) -> CheckerVerdict {
-        let mut history = history(probes(1, 10_000..80_000), Default::default());
+    fn check_with_firing_alert(alert: &str, firing_ms: Range<u64>) -> CheckerVerdict {
+        let mut history = single_node_history(probe_calls(1, 10_000..80_000), Default::default());
         history.alert_rules = [("ClavigerClusterDown".into(), 30.0), ("ClavigerDiskFull".into(), 0.0)].into();
         for time in (0..120_000).step_by(2_000) {
             let alerts = firing_ms.contains(&time).then(|| alert.to_owned()).into_iter().collect();
@@ -87,23 +87,29 @@ mod tests {
     }
 
     #[test]
-    fn alert_may_take_its_for_and_the_intervals() {
-        assert_valid(&check_with("ClavigerClusterDown", 60_000..100_000));
+    fn alert_may_be_late_by_its_for_duration_and_the_intervals() {
+        assert_valid(&check_with_firing_alert("ClavigerClusterDown", 60_000..100_000));
     }
 
     #[test]
     fn late_alert_is_invalid() {
-        assert_violation(&check_with("ClavigerClusterDown", 62_000..90_000), "no critical alert fired at 60.00 s");
+        assert_violation(
+            &check_with_firing_alert("ClavigerClusterDown", 62_000..90_000),
+            "no critical alert fired at 60.00 s",
+        );
     }
 
     #[test]
     fn alert_on_a_working_cluster_is_invalid() {
-        assert_violation(&check_with("ClavigerClusterDown", 50_000..110_000), "but ClavigerClusterDown fired");
+        assert_violation(
+            &check_with_firing_alert("ClavigerClusterDown", 50_000..110_000),
+            "but ClavigerClusterDown fired",
+        );
     }
 
     #[test]
     fn full_disk_is_no_false_alarm_and_announces_no_outage() {
-        let verdict = check_with("ClavigerDiskFull", 0..120_000);
+        let verdict = check_with_firing_alert("ClavigerDiskFull", 0..120_000);
         assert_violation(&verdict, "no critical alert");
         assert_eq!(verdict.violations.len(), 1);
     }

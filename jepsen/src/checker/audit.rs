@@ -148,30 +148,37 @@ fn may_be_unsynced(history: &History, call: &Call) -> bool {
 mod tests {
     use super::*;
     use crate::checker::fixtures::*;
-    use crate::history::{AuditRecord, ClientKind, NodeState};
+    use crate::history::{ClientKind, NodeState, ObservedAuditRecord};
     use crate::run_folder::{Fault, FaultClass};
 
-    fn record(operation: &str, outcome: &str, count: u64) -> AuditRecord {
-        AuditRecord { operation: operation.into(), outcome: outcome.into(), key: "k".into(), revision: 7, count }
+    fn audit_record(operation: &str, outcome: &str, count: u64) -> ObservedAuditRecord {
+        ObservedAuditRecord {
+            operation: operation.into(),
+            outcome: outcome.into(),
+            key: "k".into(),
+            revision: 7,
+            count,
+        }
     }
 
-    fn two_encryptions(recorded: u64) -> History {
-        let encrypt = |began_ms| Call { revision: 7, ..call(ClientKind::Probe, Operation::Encrypt, began_ms) };
-        let audit = vec![record("Encrypt", "ok", recorded)];
-        history([encrypt(0), encrypt(1_000)], NodeState { audit, ..Default::default() })
+    fn history_with_two_encryptions(recorded: u64) -> History {
+        let encrypt =
+            |began_ms| Call { revision: 7, ..successful_call(ClientKind::Probe, Operation::Encrypt, began_ms) };
+        let audit = vec![audit_record("Encrypt", "ok", recorded)];
+        single_node_history([encrypt(0), encrypt(1_000)], NodeState { audit, ..Default::default() })
     }
 
     #[test]
     fn answer_without_its_own_record_is_invalid() {
-        assert_valid(&check(&two_encryptions(2)));
-        assert_violation(&check(&two_encryptions(1)), "node 1 has no record for 1 answers to Encrypt");
+        assert_valid(&check(&history_with_two_encryptions(2)));
+        assert_violation(&check(&history_with_two_encryptions(1)), "node 1 has no record for 1 answers to Encrypt");
     }
 
     #[test]
-    fn power_cut_may_lose_the_last_100_ms_and_kill_nothing() {
+    fn power_cut_may_lose_last_100_ms_of_records_but_kill_may_not() {
         let with_fault = |disks, began_ms| {
-            let mut history = two_encryptions(1);
-            history.faults.push(Fault { disks, ..fault(FaultClass::MinorityKilled, began_ms..5_000) });
+            let mut history = history_with_two_encryptions(1);
+            history.faults.push(Fault { disks, ..fault_of_node_1(FaultClass::MinorityKilled, began_ms..5_000) });
             check(&history)
         };
         assert_valid(&with_fault(vec![1], 1_100));
@@ -182,9 +189,11 @@ mod tests {
     #[test]
     fn unanswered_change_that_took_effect_needs_a_record_with_ok() {
         let with_outcome = |outcome| {
-            let rotate = Call { outcome: Outcome::Unknown, ..call(ClientKind::Once, Operation::RotateKey, 0) };
-            let (keys, audit) = ([("k".to_owned(), key_state(2, 7))].into(), vec![record("RotateKey", outcome, 1)]);
-            check(&history([rotate], NodeState { keys, audit, ..Default::default() }))
+            let rotate =
+                Call { outcome: Outcome::Unknown, ..successful_call(ClientKind::Once, Operation::RotateKey, 0) };
+            let (keys, audit) =
+                ([("k".to_owned(), key_state(2, 7))].into(), vec![audit_record("RotateKey", outcome, 1)]);
+            check(&single_node_history([rotate], NodeState { keys, audit, ..Default::default() }))
         };
         assert_valid(&with_outcome("ok"));
         assert_violation(&with_outcome("deadline"), "RotateKey took effect on the key k 1 times");

@@ -27,7 +27,7 @@ fn check_history(history: &History, workloads: &[Workload], missing_nemeses: &[S
             "The cluster did not come back after the healing at {healed}. See the nodes' logs."
         ));
     }
-    for &client in workloads.iter().flat_map(|workload| clients_of(*workload)) {
+    for &client in workloads.iter().flat_map(|workload| client_kinds_of(*workload)) {
         let successes = history.calls_of(client).filter(|call| call.outcome == Outcome::Ok).count();
         if successes < SUCCESSES_MIN {
             let client = kebab_case(client);
@@ -35,12 +35,12 @@ fn check_history(history: &History, workloads: &[Workload], missing_nemeses: &[S
         }
     }
     let answered = history.calls.iter().filter(|call| matches!(call.outcome, Outcome::Ok | Outcome::Refused)).count();
-    let duration = history.format_time(history.end());
+    let duration = history.format_time(history.end_time());
     verdict.summary = format!("{answered} of {} calls were answered in {duration}", history.calls.len());
     verdict
 }
 
-fn clients_of(workload: Workload) -> &'static [ClientKind] {
+fn client_kinds_of(workload: Workload) -> &'static [ClientKind] {
     use ClientKind::*;
     match workload {
         Workload::Register => &[Register],
@@ -59,17 +59,17 @@ mod tests {
 
     #[test]
     fn run_without_answers_or_without_a_chosen_fault_is_unknown() {
-        let answered = history(probes(1, 0..0), Default::default());
+        let answered = single_node_history(probe_calls(1, 0..0), Default::default());
         assert_valid(&check_history(&answered, &[Workload::Truth], &[]));
         assert_eq!(check_history(&answered, &[Workload::Truth], &["kill".into()]).validity, Validity::Unknown);
-        let silent = history(probes(1, 1_000..120_000), Default::default());
+        let silent = single_node_history(probe_calls(1, 1_000..120_000), Default::default());
         assert_eq!(check_history(&silent, &[Workload::Truth], &[]).validity, Validity::Unknown);
     }
 
     #[test]
     fn cluster_that_does_not_come_back_is_invalid() {
-        let mut history = history(probes(1, 0..0), Default::default());
-        history.faults.push(Fault { recovered: None, ..fault(FaultClass::MinorityKilled, 1_000..9_000) });
+        let mut history = single_node_history(probe_calls(1, 0..0), Default::default());
+        history.faults.push(Fault { recovered: None, ..fault_of_node_1(FaultClass::MinorityKilled, 1_000..9_000) });
         assert_violation(&check_history(&history, &[], &[]), "did not come back");
     }
 }

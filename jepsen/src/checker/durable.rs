@@ -60,8 +60,8 @@ mod tests {
     use crate::history::{ClientKind, KeyState, Operation};
 
     /// A key is created at revision 5, rotated at revision 9, and used.
-    fn ending_with(key: Option<KeyState>, decrypts: bool) -> History {
-        let durable = |operation, began_ms| call(ClientKind::Durable, operation, began_ms);
+    fn history_with_final_key(key: Option<KeyState>, decrypts: bool) -> History {
+        let durable = |operation, began_ms| successful_call(ClientKind::Durable, operation, began_ms);
         let calls = [
             with_state(durable(Operation::CreateKey, 0), 1, 5),
             with_state(durable(Operation::RotateKey, 100), 2, 9),
@@ -69,29 +69,32 @@ mod tests {
         ];
         let keys = key.map(|key| ("k".to_owned(), key)).into_iter().collect();
         let undecryptable = (!decrypts).then(|| ("c1".to_owned(), "bad_version".to_owned())).into_iter().collect();
-        history(calls, NodeState { keys, undecryptable, ..Default::default() })
+        single_node_history(calls, NodeState { keys, undecryptable, ..Default::default() })
     }
 
     #[test]
     fn lost_key_version_or_ciphertext_is_invalid() {
-        assert_valid(&check(&ending_with(Some(key_state(2, 9)), true)));
-        assert_violation(&check(&ending_with(None, true)), "lacks 2 acknowledged changes");
-        assert_violation(&check(&ending_with(Some(key_state(1, 12)), true)), "RotateKey of k with revision 9");
-        assert_violation(&check(&ending_with(Some(key_state(2, 9)), false)), "cannot decrypt 1 ciphertexts");
+        assert_valid(&check(&history_with_final_key(Some(key_state(2, 9)), true)));
+        assert_violation(&check(&history_with_final_key(None, true)), "lacks 2 acknowledged changes");
+        assert_violation(
+            &check(&history_with_final_key(Some(key_state(1, 12)), true)),
+            "RotateKey of k with revision 9",
+        );
+        assert_violation(&check(&history_with_final_key(Some(key_state(2, 9)), false)), "cannot decrypt 1 ciphertexts");
     }
 
     #[test]
     fn recovery_must_keep_changes_up_to_the_reported_revision() {
-        let mut history = ending_with(Some(key_state(1, 5)), false);
-        history.faults = vec![recovery(8, 1_000..2_000)];
+        let mut history = history_with_final_key(Some(key_state(1, 5)), false);
+        history.faults = vec![recovery_fault(8, 1_000..2_000)];
         assert_valid(&check(&history));
-        history.faults = vec![recovery(9, 1_000..2_000)];
+        history.faults = vec![recovery_fault(9, 1_000..2_000)];
         assert_violation(&check(&history), "revision 9");
     }
 
     #[test]
     fn unreadable_member_is_unknown() {
-        let mut history = ending_with(Some(key_state(2, 9)), true);
+        let mut history = history_with_final_key(Some(key_state(2, 9)), true);
         history.final_state.nodes.insert(2, Err("sealed".into()));
         assert_eq!(check(&history).validity, Validity::Unknown);
     }

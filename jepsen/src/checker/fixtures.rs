@@ -2,11 +2,11 @@
 
 use super::{CheckerVerdict, Validity};
 use crate::history::{Call, ClientKind, History, KeyState, MILLISECOND, NodeState, Operation, Outcome};
-use crate::run_folder::{Fault, FaultClass, Members, NodeId, Recovery};
+use crate::run_folder::{Fault, FaultClass, Members, NodeId, RecoveryResult};
 use std::ops::Range;
 
 /// A successful call on the key `k` at node 1, which takes 10 ms.
-pub fn call(client: ClientKind, operation: Operation, began_ms: u64) -> Call {
+pub fn successful_call(client: ClientKind, operation: Operation, began_ms: u64) -> Call {
     let (began, ended) = (began_ms * MILLISECOND, (began_ms + 10) * MILLISECOND);
     Call { client, node: Some(1), began, ended, operation, key: "k".into(), ..Call::default() }
 }
@@ -20,15 +20,15 @@ pub fn key_state(primary: u32, revision: u64) -> KeyState {
 }
 
 /// Two minutes of probes at one node, which fail during `outage_ms`.
-pub fn probes(node: NodeId, outage_ms: Range<u64>) -> impl Iterator<Item = Call> {
+pub fn probe_calls(node: NodeId, outage_ms: Range<u64>) -> impl Iterator<Item = Call> {
     (0..120_000).step_by(500).map(move |time| {
         let outcome = if outage_ms.contains(&time) { Outcome::Failed } else { Outcome::Ok };
-        Call { node: Some(node), outcome, ..call(ClientKind::Probe, Operation::Encrypt, time) }
+        Call { node: Some(node), outcome, ..successful_call(ClientKind::Probe, Operation::Encrypt, time) }
     })
 }
 
 /// A fault of node 1 in a cluster of three voters.
-pub fn fault(class: FaultClass, during_ms: Range<u64>) -> Fault {
+pub fn fault_of_node_1(class: FaultClass, during_ms: Range<u64>) -> Fault {
     Fault {
         nemesis: "nemesis".into(),
         description: "node 1".into(),
@@ -49,13 +49,13 @@ pub fn fault(class: FaultClass, during_ms: Range<u64>) -> Fault {
 }
 
 /// A recovery into generation 2 that keeps the changes up to `revision`.
-pub fn recovery(revision: u64, during_ms: Range<u64>) -> Fault {
-    let recovery = Some(Recovery { revision, generation: 2, open_generations: vec![2] });
-    Fault { recovery, ..fault(FaultClass::NoMajority, during_ms) }
+pub fn recovery_fault(revision: u64, during_ms: Range<u64>) -> Fault {
+    let recovery = Some(RecoveryResult { revision, generation: 2, open_generations: vec![2] });
+    Fault { recovery, ..fault_of_node_1(FaultClass::NoMajority, during_ms) }
 }
 
 /// `state` is the final state of node 1, the only member.
-pub fn history(calls: impl IntoIterator<Item = Call>, state: NodeState) -> History {
+pub fn single_node_history(calls: impl IntoIterator<Item = Call>, state: NodeState) -> History {
     let mut history = History { calls: calls.into_iter().collect(), ..History::default() };
     history.calls.sort_by_key(|call| call.began);
     history.final_state.nodes.insert(1, Ok(state));

@@ -84,7 +84,7 @@ pub fn check(history: &History) -> (CheckerVerdict, Vec<WorstGap>) {
     let mut measured = 0;
     for (&(client, host), calls) in &clients {
         let waits = find_waits(calls);
-        for Period { time, situation } in divide_run(history, client, host) {
+        for Period { time, situation } in split_run_into_periods(history, client, host) {
             let clipped = waits.iter().map(|wait| wait.start.max(time.start)..wait.end.min(time.end));
             let Some(longest) = clipped.filter(|wait| !wait.is_empty()).max_by_key(|wait| wait.end - wait.start) else {
                 continue;
@@ -128,7 +128,9 @@ fn find_waits(calls: &[&Call]) -> Vec<Range<Nanos>> {
 /// The client's normal latency: the larger of its medians before and after a switch, since the voters are far away in
 /// one of them.
 fn usual_latency(history: &History, calls: &[&Call], switch: &Range<Nanos>) -> Nanos {
-    let is_calm = |call: &Call| !history.faults.iter().any(|fault| overlap(&extent(fault), &(call.began..call.ended)));
+    let is_calm = |call: &Call| {
+        !history.faults.iter().any(|fault| ranges_overlap(&time_until_recovered(fault), &(call.began..call.ended)))
+    };
     let median = |time: Range<Nanos>| {
         let calls =
             calls.iter().filter(|call| call.outcome == Outcome::Ok && time.contains(&call.began) && is_calm(call));
@@ -139,16 +141,16 @@ fn usual_latency(history: &History, calls: &[&Call], switch: &Range<Nanos>) -> N
     median(switch.start.saturating_sub(BASELINE)..switch.start).max(median(switch.end..switch.end + BASELINE))
 }
 
-fn extent(fault: &Fault) -> Range<Nanos> {
+fn time_until_recovered(fault: &Fault) -> Range<Nanos> {
     fault.began..fault.recovered.unwrap_or(Nanos::MAX)
 }
 
-fn overlap(a: &Range<Nanos>, b: &Range<Nanos>) -> bool {
+fn ranges_overlap(a: &Range<Nanos>, b: &Range<Nanos>) -> bool {
     a.start < b.end && b.start < a.end
 }
 
 /// Divides the whole run into periods.
-fn divide_run(history: &History, client: ClientKind, host: &str) -> Vec<Period> {
+fn split_run_into_periods(history: &History, client: ClientKind, host: &str) -> Vec<Period> {
     let region = history.client_regions.get(host).copied();
     let knows_one_region = matches!(client, ClientKind::Grpcio | ClientKind::Transit | ClientKind::Kmip);
     let is_near = |node: &NodeId| history.node_regions.get(node).copied() == region;
@@ -160,11 +162,11 @@ fn divide_run(history: &History, client: ClientKind, host: &str) -> Vec<Period> 
 
     let mut periods = vec![Period { time: 0..next_fault(0).unwrap_or(Nanos::MAX), situation: Situation::Calm }];
     for fault in &history.faults {
-        let time = extent(fault);
-        let overlapping = history.faults.iter().map(extent).filter(|other| overlap(other, &time));
+        let time = time_until_recovered(fault);
+        let overlapping = history.faults.iter().map(time_until_recovered).filter(|other| ranges_overlap(other, &time));
         // A fault that touches all members and leaves a majority, such as packet loss, strands no client.
         let spares_a_member = fault.members.all().iter().any(|node| !fault.nodes.contains(node));
-        let situation = match classify(history, fault, host, region) {
+        let situation = match classify_fault(history, fault, host, region) {
             _ if overlapping.clone().count() > 1 => Situation::NoAnswerExpected,
             Situation::NodeLost
             | Situation::SeveralNodesLost
@@ -187,7 +189,7 @@ fn divide_run(history: &History, client: ClientKind, host: &str) -> Vec<Period> 
     periods
 }
 
-fn classify(history: &History, fault: &Fault, host: &str, region: Option<Region>) -> Situation {
+fn classify_fault(history: &History, fault: &Fault, host: &str, region: Option<Region>) -> Situation {
     let is_cut_off = fault.clients.iter().any(|client| client == host);
     let is_near_voters = fault.members.voters.iter().any(|node| history.node_regions.get(node).copied() == region);
     match fault.class {
@@ -218,19 +220,26 @@ mod tests {
     use crate::history::Operation;
 
     /// A fault lasts from 20 s to 30 s. Calls take `latency_ms`, except for one that takes all of `slow_ms`.
-    fn check_with(client: ClientKind, class: FaultClass, latency_ms: u64, slow_ms: Range<u64>) -> CheckerVerdict {
-        let timed =
-            |time: Range<u64>| Call { ended: time.end * MILLISECOND, ..call(client, Operation::Encrypt, time.start) };
+    fn check_with_slow_call(
+        client: ClientKind,
+        class: FaultClass,
+        latency_ms: u64,
+        slow_ms: Range<u64>,
+    ) -> CheckerVerdict {
+        let timed = |time: Range<u64>| Call {
+            ended: time.end * MILLISECOND,
+            ..successful_call(client, Operation::Encrypt, time.start)
+        };
         let usual = (0..60_000).step_by(500).filter(|time| !slow_ms.contains(time));
         let calls = usual.map(|time| timed(time..time + latency_ms)).chain([timed(slow_ms.clone())]);
-        let mut history = history(calls, Default::default());
-        history.faults.push(fault(class, 20_000..30_000));
+        let mut history = single_node_history(calls, Default::default());
+        history.faults.push(fault_of_node_1(class, 20_000..30_000));
         check(&history).0
     }
 
     #[test]
     fn lost_node_allows_the_library_two_seconds_and_plain_grpc_six() {
-        let check = |client, slow_ms| check_with(client, FaultClass::MinorityPaused, 10, slow_ms);
+        let check = |client, slow_ms| check_with_slow_call(client, FaultClass::MinorityPaused, 10, slow_ms);
         assert_valid(&check(ClientKind::LibraryEncrypt, 21_000..23_000));
         assert_violation(&check(ClientKind::LibraryEncrypt, 21_000..23_100), "no answer for 2.10 s from 21.00 s");
         assert_valid(&check(ClientKind::Grpcio, 21_000..27_000));
@@ -239,14 +248,14 @@ mod tests {
 
     #[test]
     fn switch_counts_only_the_pause_beyond_the_round_trips() {
-        let check = |slow_ms| check_with(ClientKind::LibraryWrite, FaultClass::PlannedSwitch, 300, slow_ms);
+        let check = |slow_ms| check_with_slow_call(ClientKind::LibraryWrite, FaultClass::PlannedSwitch, 300, slow_ms);
         assert_valid(&check(21_000..21_800));
         assert_violation(&check(21_000..21_900), "no answer for 0.60 s");
     }
 
     #[test]
     fn outage_has_no_bound_but_the_time_after_it_has() {
-        let check = |slow_ms| check_with(ClientKind::LibraryWrite, FaultClass::NoMajority, 10, slow_ms);
+        let check = |slow_ms| check_with_slow_call(ClientKind::LibraryWrite, FaultClass::NoMajority, 10, slow_ms);
         assert_valid(&check(20_000..32_000));
         assert_violation(&check(20_000..32_500), "after-recovery");
         assert_violation(&check(45_000..46_500), "calm");
@@ -254,8 +263,8 @@ mod tests {
 
     #[test]
     fn violation_tells_how_busy_the_machine_was() {
-        let calls = probes(1, 10_000..13_000).map(|call| Call { client: ClientKind::Transit, ..call });
-        let mut history = history(calls, Default::default());
+        let calls = probe_calls(1, 10_000..13_000).map(|call| Call { client: ClientKind::Transit, ..call });
+        let mut history = single_node_history(calls, Default::default());
         history.cpu_pressure =
             vec![(0, 0), (10 * SECOND, SECOND), (14 * SECOND, 4 * SECOND), (20 * SECOND, 4 * SECOND)];
         assert_violation(&check(&history).0, "CPU pressure: 75 %");
@@ -265,11 +274,13 @@ mod tests {
     fn client_of_one_region_has_no_bound_only_if_its_whole_region_is_lost() {
         let check_with = |nodes: &[NodeId]| {
             let calls =
-                probes(1, 20_000..35_000).map(|call| Call { client: ClientKind::Kmip, host: "c".into(), ..call });
-            let mut history = history(calls, Default::default());
+                probe_calls(1, 20_000..35_000).map(|call| Call { client: ClientKind::Kmip, host: "c".into(), ..call });
+            let mut history = single_node_history(calls, Default::default());
             history.client_regions.insert("c".into(), Region::South);
             history.node_regions = [(1, Region::North), (2, Region::North), (3, Region::South)].into();
-            history.faults.push(Fault { nodes: nodes.to_vec(), ..fault(FaultClass::DegradedLinks, 20_000..35_000) });
+            history
+                .faults
+                .push(Fault { nodes: nodes.to_vec(), ..fault_of_node_1(FaultClass::DegradedLinks, 20_000..35_000) });
             check(&history).0
         };
         assert_valid(&check_with(&[3]));
@@ -279,7 +290,7 @@ mod tests {
 
     #[test]
     fn quick_failures_add_up_to_one_gap() {
-        let calls = probes(1, 10_000..13_000).map(|call| Call { client: ClientKind::Transit, ..call });
-        assert_violation(&check(&history(calls, Default::default())).0, "no answer for 3.01 s");
+        let calls = probe_calls(1, 10_000..13_000).map(|call| Call { client: ClientKind::Transit, ..call });
+        assert_violation(&check(&single_node_history(calls, Default::default())).0, "no answer for 3.01 s");
     }
 }

@@ -44,15 +44,15 @@ pub fn check(history: &History) -> CheckerVerdict {
 mod tests {
     use super::*;
     use crate::checker::fixtures::*;
-    use crate::history::{Observation, SECOND, SealStatus};
+    use crate::history::{Observation, ObservedSeal, SECOND};
 
     /// Each status is a node, whether it is open, and its generation. One follows the other.
-    fn with_statuses(statuses: &[(u64, bool, u64)]) -> History {
+    fn history_with_seal_statuses(statuses: &[(u64, bool, u64)]) -> History {
         let observe = |(&(node, open, generation), second): (&(u64, bool, u64), u64)| Observation {
             node: Some(node),
             began: second * SECOND,
             ended: second * SECOND + 1,
-            seal: Some(SealStatus { open, generation, lineage: String::new() }),
+            seal: Some(ObservedSeal { open, generation, lineage: String::new() }),
             ..Default::default()
         };
         History { observations: statuses.iter().zip(0..).map(observe).collect(), ..Default::default() }
@@ -60,14 +60,14 @@ mod tests {
 
     #[test]
     fn old_generation_may_stay_open_but_not_be_opened_again() {
-        assert_valid(&check(&with_statuses(&[(1, true, 1), (2, true, 2), (1, true, 1), (1, false, 1)])));
-        let reopened = with_statuses(&[(1, true, 1), (2, true, 2), (1, false, 1), (1, true, 1)]);
+        assert_valid(&check(&history_with_seal_statuses(&[(1, true, 1), (2, true, 2), (1, true, 1), (1, false, 1)])));
+        let reopened = history_with_seal_statuses(&[(1, true, 1), (2, true, 2), (1, false, 1), (1, true, 1)]);
         assert_violation(&check(&reopened), "Node 1 was opened in the abandoned generation 1");
     }
 
     #[test]
     fn recovery_that_leaves_two_generations_open_is_invalid() {
-        let mut history = History { faults: vec![recovery(1, 0..1)], ..Default::default() };
+        let mut history = History { faults: vec![recovery_fault(1, 0..1)], ..Default::default() };
         assert_valid(&check(&history));
         history.faults[0].recovery.as_mut().unwrap().open_generations = vec![1, 2];
         assert_violation(&check(&history), "[1, 2] open at once");

@@ -4,12 +4,12 @@ use super::CheckerVerdict;
 use super::secrets::SecretFinder;
 use crate::history::{FinalState, History};
 use crate::run_folder::Run;
-use claviger_harness::{About, Result};
+use claviger_harness::{ErrorContext, Result};
 
 pub fn check(run: &Run, history: &History) -> Result<CheckerVerdict> {
     let mut logs = Vec::new();
     for node in run.nodes.iter().filter(|node| run.folder.join(&node.log).exists()) {
-        let content = std::fs::read(run.folder.join(&node.log)).about(node.log.display())?;
+        let content = std::fs::read(run.folder.join(&node.log)).context(node.log.display())?;
         logs.push((node.log.display().to_string(), String::from_utf8_lossy(&content).into_owned()));
     }
     Ok(check_logs(&logs, &SecretFinder::new(&run.secrets), &history.final_state))
@@ -40,7 +40,7 @@ mod tests {
     use crate::checker::fixtures::*;
     use crate::workload::{KEY_MATERIAL, PLAINTEXT};
 
-    fn check_with(line: &str) -> CheckerVerdict {
+    fn check_with_log_line(line: &str) -> CheckerVerdict {
         let logs = [("n1.log".to_owned(), format!("started\n{line}\n"))];
         let final_state = FinalState { files_searched: 1, ..Default::default() };
         check_logs(&logs, &SecretFinder::new(&["AGE-SECRET-KEY-1".into()]), &final_state)
@@ -48,15 +48,18 @@ mod tests {
 
     #[test]
     fn panic_is_invalid() {
-        assert_valid(&check_with("the node is open"));
-        assert_violation(&check_with("thread 'main' panicked at src/main.rs:1:1"), "n1.log, line 2");
+        assert_valid(&check_with_log_line("the node is open"));
+        assert_violation(&check_with_log_line("thread 'main' panicked at src/main.rs:1:1"), "n1.log, line 2");
     }
 
     #[test]
     fn secret_is_found_in_each_encoding() {
-        assert_violation(&check_with("identity=AGE-SECRET-KEY-1"), "secret 1 of run.json in clear");
-        assert_violation(&check_with(&hex::encode(KEY_MATERIAL)), "key in hexadecimal");
-        assert_violation(&check_with(&data_encoding::BASE64.encode(PLAINTEXT.as_bytes())), "plaintext in base64");
-        assert_violation(&check_with(&format!("{:?}", PLAINTEXT.as_bytes())), "list of numbers");
+        assert_violation(&check_with_log_line("identity=AGE-SECRET-KEY-1"), "secret 1 of run.json in clear");
+        assert_violation(&check_with_log_line(&hex::encode(KEY_MATERIAL)), "key in hexadecimal");
+        assert_violation(
+            &check_with_log_line(&data_encoding::BASE64.encode(PLAINTEXT.as_bytes())),
+            "plaintext in base64",
+        );
+        assert_violation(&check_with_log_line(&format!("{:?}", PLAINTEXT.as_bytes())), "list of numbers");
     }
 }

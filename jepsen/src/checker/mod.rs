@@ -19,7 +19,7 @@ use crate::history::{History, Outcome, kebab_case};
 use crate::report;
 use crate::run_folder::Run;
 use crate::workload::Workload;
-use claviger_harness::{About, Result};
+use claviger_harness::{ErrorContext, Result};
 pub use gaps::WorstGap;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use std::path::Path;
 use std::{fmt, fs};
 
 /// How many violations and unknowns of one checker are printed. `verdict.json` has all.
-const SENTENCES_SHOWN_MAX: usize = 8;
+const FINDINGS_SHOWN_MAX: usize = 8;
 
 /// Ordered from good to bad.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -109,19 +109,19 @@ pub fn check_folder(folder: &Path) -> Result<Verdict> {
     let verdict = Verdict {
         validity: checkers.values().map(|checker| checker.validity).max().unwrap_or(Validity::Unknown),
         seed: run.seed,
-        calls: count(history.calls.iter().map(|call| call.outcome)),
-        faults: count(faults.map(|fault| fault.nemesis.clone())),
+        calls: count_occurrences(history.calls.iter().map(|call| call.outcome)),
+        faults: count_occurrences(faults.map(|fault| fault.nemesis.clone())),
         checkers,
         worst_gaps,
     };
-    let write = |name: &str, text: String| fs::write(run.folder.join(name), text).about(name);
+    let write = |name: &str, text: String| fs::write(run.folder.join(name), text).context(name);
     write("verdict.json", serde_json::to_string_pretty(&verdict)? + "\n")?;
     write("history.edn", report::format_edn(&history))?;
     write("timeline.svg", report::draw_timeline(&history, &verdict))?;
     Ok(verdict)
 }
 
-fn count<T: Ord>(items: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
+fn count_occurrences<T: Ord>(items: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
     let mut counts = BTreeMap::new();
     items.for_each(|item| *counts.entry(item).or_default() += 1);
     counts
@@ -147,11 +147,11 @@ impl fmt::Display for Verdict {
         for (name, checker) in &self.checkers {
             writeln!(f, "{:<8} {name:<15} {}", kebab_case(checker.validity), checker.summary)?;
             let sentences: Vec<_> = checker.violations.iter().chain(&checker.unknowns).collect();
-            for sentence in sentences.iter().take(SENTENCES_SHOWN_MAX) {
+            for sentence in sentences.iter().take(FINDINGS_SHOWN_MAX) {
                 writeln!(f, "         - {sentence}")?;
             }
-            if sentences.len() > SENTENCES_SHOWN_MAX {
-                writeln!(f, "         - and {} more in verdict.json", sentences.len() - SENTENCES_SHOWN_MAX)?;
+            if sentences.len() > FINDINGS_SHOWN_MAX {
+                writeln!(f, "         - and {} more in verdict.json", sentences.len() - FINDINGS_SHOWN_MAX)?;
             }
         }
         if !self.worst_gaps.is_empty() {

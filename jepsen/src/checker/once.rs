@@ -45,28 +45,28 @@ mod tests {
     use crate::history::{NodeState, Operation};
 
     /// Each answer is a request id and the version that it made.
-    fn check_with(answers: &[(u32, u32)], final_version: u32) -> CheckerVerdict {
+    fn check_with_answers(answers: &[(u32, u32)], final_version: u32) -> CheckerVerdict {
         let rotate = |&(request, version): &(u32, u32)| {
-            let call = Call { request: Some(request), ..call(ClientKind::Once, Operation::RotateKey, 0) };
+            let call = Call { request: Some(request), ..successful_call(ClientKind::Once, Operation::RotateKey, 0) };
             with_state(call, version, version.into())
         };
         let keys = [("k".to_owned(), key_state(final_version, 9))].into();
-        check(&history(answers.iter().map(rotate), NodeState { keys, ..Default::default() }))
+        check(&single_node_history(answers.iter().map(rotate), NodeState { keys, ..Default::default() }))
     }
 
     #[test]
     fn repetitions_with_the_same_answer_are_valid() {
-        assert_valid(&check_with(&[(1, 2), (1, 2), (2, 3), (1, 2)], 3));
+        assert_valid(&check_with_answers(&[(1, 2), (1, 2), (2, 3), (1, 2)], 3));
     }
 
     #[test]
     fn second_effect_of_a_request_is_invalid() {
-        assert_violation(&check_with(&[(1, 2), (1, 3)], 2), "rotated k twice");
-        assert_violation(&check_with(&[(1, 2), (2, 3)], 4), "4 versions after only 2 request ids");
+        assert_violation(&check_with_answers(&[(1, 2), (1, 3)], 2), "rotated k twice");
+        assert_violation(&check_with_answers(&[(1, 2), (2, 3)], 4), "4 versions after only 2 request ids");
     }
 
     #[test]
     fn request_without_its_own_effect_is_invalid() {
-        assert_violation(&check_with(&[(1, 2), (2, 2)], 2), "the same version");
+        assert_violation(&check_with_answers(&[(1, 2), (2, 2)], 2), "the same version");
     }
 }

@@ -18,7 +18,7 @@ pub struct Span {
 
 impl Span {
     /// True if the whole observation lies in the span, and at least `delay` after its beginning.
-    pub fn covers(&self, observation: &Observation, delay: Nanos) -> bool {
+    pub fn covers_after_delay(&self, observation: &Observation, delay: Nanos) -> bool {
         self.from + delay <= observation.began && observation.ended <= self.to
     }
 }

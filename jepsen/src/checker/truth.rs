@@ -23,7 +23,9 @@ pub fn check(history: &History) -> CheckerVerdict {
         // A spare node that never ran would only inflate the numbers.
         let has_worked = spans.into_iter().flatten().any(|span| span.works);
         for span in spans.into_iter().flatten() {
-            let due = observations.iter().filter(|seen| seen.serving.is_some() && span.covers(seen, SIGNAL_DELAY_MAX));
+            let due = observations
+                .iter()
+                .filter(|seen| seen.serving.is_some() && span.covers_after_delay(seen, SIGNAL_DELAY_MAX));
             let count = if has_worked { due.clone().count() } else { 0 };
             compared += count;
             compared_in_failure += if span.works { 0 } else { count };
@@ -79,8 +81,11 @@ mod tests {
 
     /// Node 1 fails from 20 s to 40 s, and node 2 from 30 s to 50 s. The signals follow at once, except `signal`, which
     /// says "not serving" during `says_no_ms`.
-    fn check_with(signal: Signal, says_no_ms: Range<u64>) -> CheckerVerdict {
-        let mut history = history(probes(1, 20_000..40_000).chain(probes(2, 30_000..50_000)), Default::default());
+    fn check_with_signal(signal: Signal, says_no_ms: Range<u64>) -> CheckerVerdict {
+        let mut history = single_node_history(
+            probe_calls(1, 20_000..40_000).chain(probe_calls(2, 30_000..50_000)),
+            Default::default(),
+        );
         for time in (0..60_000).step_by(1_000) {
             for other in REQUIRED_SIGNALS.into_iter().chain([Signal::ExitStatus]) {
                 let (node, outage) =
@@ -102,24 +107,24 @@ mod tests {
 
     #[test]
     fn signal_may_follow_within_five_seconds() {
-        assert_valid(&check_with(Signal::GrpcHealth, 25_000..45_000));
+        assert_valid(&check_with_signal(Signal::GrpcHealth, 25_000..45_000));
     }
 
     #[test]
     fn late_signal_is_invalid_in_both_directions() {
-        assert_violation(&check_with(Signal::GrpcHealth, 26_000..40_000), "failed at node 1 from 20.00 s");
-        assert_violation(&check_with(Signal::Metric, 20_000..47_000), "claviger_serving said \"not serving\"");
+        assert_violation(&check_with_signal(Signal::GrpcHealth, 26_000..40_000), "failed at node 1 from 20.00 s");
+        assert_violation(&check_with_signal(Signal::Metric, 20_000..47_000), "claviger_serving said \"not serving\"");
     }
 
     #[test]
     fn exit_status_is_compared_with_the_whole_cluster() {
-        assert_violation(&check_with(Signal::ExitStatus, 0..0), "failed at every node from 30.00 s");
-        assert_violation(&check_with(Signal::ExitStatus, 20_000..40_000), "worked at one node or more");
+        assert_violation(&check_with_signal(Signal::ExitStatus, 0..0), "failed at every node from 30.00 s");
+        assert_violation(&check_with_signal(Signal::ExitStatus, 20_000..40_000), "worked at one node or more");
     }
 
     #[test]
     fn missing_metric_is_invalid_and_no_observation_is_unknown() {
-        let mut history = history(probes(1, 0..0), Default::default());
+        let mut history = single_node_history(probe_calls(1, 0..0), Default::default());
         assert_eq!(check(&history).validity, Validity::Unknown);
         history.observations.push(Observation { signal: Signal::Metric, node: Some(1), ..Default::default() });
         assert_violation(&check(&history), "claviger_serving was missing");

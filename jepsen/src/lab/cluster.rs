@@ -1,7 +1,7 @@
 //! The nodes' processes and disks, and the wait until the cluster is healthy.
 
 use super::interrupt::{self, retry};
-use super::operator::{CUSTODIANS, Operator, PATIENCE, Status, THRESHOLD};
+use super::operator::{CUSTODIANS, Operator, OperatorStatus, RETRY_TIME_MAX, THRESHOLD};
 use super::run_tool;
 use crate::nemesis::Nemesis;
 use crate::nemesis::clock::Clocks;
@@ -9,7 +9,7 @@ use crate::power::volume::{VOLUME_MB, Volume};
 use crate::run_folder::{Members, NodeId, NodeRole, Run};
 use claviger_harness::folder::Folder;
 use claviger_harness::process::Process;
-use claviger_harness::{About, HarnessError, Result};
+use claviger_harness::{ErrorContext, HarnessError, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
@@ -21,7 +21,7 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(400);
 const CEREMONY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The cluster of a run.
-pub struct Cluster<'a> {
+pub struct LabCluster<'a> {
     pub run: &'a Run,
     pub operator: Operator,
     /// Only if a nemesis needs wrong clocks.
@@ -35,12 +35,12 @@ pub struct Cluster<'a> {
     may_be_sealed: BTreeSet<NodeId>,
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> LabCluster<'a> {
     /// Starts the voters, initializes and opens the cluster, and lets the far region join.
-    pub fn create(run: &'a Run, home: &'a Folder, nemeses: &[Nemesis]) -> Result<Cluster<'a>> {
+    pub fn create(run: &'a Run, home: &'a Folder, nemeses: &[Nemesis]) -> Result<LabCluster<'a>> {
         let with_role = |role| run.nodes.iter().filter(move |node| node.initial_role == role).map(|node| node.id);
         let needs_clocks = nemeses.iter().any(|nemesis| nemesis.needs_clock());
-        let mut cluster = Cluster {
+        let mut cluster = LabCluster {
             run,
             operator: Operator::new(run, home.path()),
             clocks: needs_clocks.then(|| Clocks::create(run, home)).transpose()?,
@@ -56,24 +56,26 @@ impl<'a> Cluster<'a> {
         cluster.set_members(Members { voters: voters.clone(), learners: Vec::new() })?;
         cluster.start_nodes(&voters)?;
         // The outer result is that of the wait. A node that has ended makes it stop at once.
-        retry(PATIENCE, || match cluster.check_running() {
+        retry(RETRY_TIME_MAX, || match cluster.check_running() {
             Err(error) => Ok(Err(error)),
             Ok(()) => {
-                let answers = cluster.operator.read_status(&voters)?.seals().count();
-                (answers == voters.len()).then_some(Ok(())).about("a node does not answer; its log says why")
+                let answers = cluster.operator.read_status(&voters)?.seal_statuses().count();
+                (answers == voters.len()).then_some(Ok(())).context("a node does not answer; its log says why")
             }
         })??;
-        cluster.operator.found_cluster(&voters)?;
-        cluster.await_whole()?;
+        cluster.operator.initialize_cluster(&voters)?;
+        cluster.wait_until_healthy()?;
         for name in &CUSTODIANS[THRESHOLD..] {
-            let line = Operator::custodian_line(name, "rehearse");
-            retry(PATIENCE, || cluster.operator.require_as(name, &voters, &line))?;
+            let line = Operator::custodian_command_line(name, "rehearse");
+            retry(RETRY_TIME_MAX, || cluster.operator.run_as_expecting_success(name, &voters, &line))?;
         }
-        cluster.operator.administer(&voters, &format!("role set {} --kind auditor", run.auditor.uri))?;
+        cluster
+            .operator
+            .run_as_admin_with_approvals(&voters, &format!("role set {} --kind auditor", run.auditor.uri))?;
         for learner in with_role(NodeRole::Learner) {
             cluster.join_node(learner)?;
         }
-        cluster.await_whole()?;
+        cluster.wait_until_healthy()?;
         Ok(cluster)
     }
 
@@ -81,7 +83,7 @@ impl<'a> Cluster<'a> {
     fn mount_disks(&mut self, needs_volumes: bool) -> Result<()> {
         let mount_memory = |name: &str| {
             let point = self.home.join("mounts").join(name);
-            fs::create_dir(&point).about(point.display())?;
+            fs::create_dir(&point).context(point.display())?;
             run_tool(Command::new("mount").args(["-t", "tmpfs", "-o", "mode=0700", "tmpfs"]).arg(point), "").map(drop)
         };
         if !needs_volumes {
@@ -114,17 +116,17 @@ impl<'a> Cluster<'a> {
     }
 
     pub fn volume(&self, id: NodeId) -> Result<&Volume> {
-        self.volumes.get(&id).about(format!("node {id} has no volume"))
+        self.volumes.get(&id).context(format!("node {id} has no volume"))
     }
 
     pub fn process(&mut self, id: NodeId) -> Result<&mut Process> {
-        self.processes.get_mut(&id).about(format!("node {id} was never started"))
+        self.processes.get_mut(&id).context(format!("node {id} was never started"))
     }
 
     /// Everything that the node has logged so far.
     pub fn read_log(&self, id: NodeId) -> Result<String> {
         let path = self.run.folder.join(&self.run.node(id)?.log);
-        Ok(String::from_utf8_lossy(&fs::read(&path).about(path.display())?).into_owned())
+        Ok(String::from_utf8_lossy(&fs::read(&path).context(path.display())?).into_owned())
     }
 
     pub fn start_nodes(&mut self, ids: &[NodeId]) -> Result<()> {
@@ -134,7 +136,7 @@ impl<'a> Cluster<'a> {
     fn start_node(&mut self, id: NodeId, ticket: Option<&Path>) -> Result<()> {
         let host = &self.run.node(id)?.host;
         let mut command = host.command("env");
-        command.args(self.clocks.iter().flat_map(|clocks| clocks.list_variables(id)));
+        command.args(self.clocks.iter().flat_map(|clocks| clocks.env_variables(id)));
         command.arg(&self.run.programs.clavigerd).args(["run", "--config"]);
         command.arg(self.home.join(format!("{}.toml", host.name)));
         if let Some(ticket) = ticket {
@@ -150,8 +152,8 @@ impl<'a> Cluster<'a> {
         ids.iter().try_for_each(|id| self.process(*id)?.kill().map(drop))
     }
 
-    /// Allows the custodians to open these nodes in the next [`Cluster::await_whole`].
-    pub fn expect_sealed(&mut self, ids: &[NodeId]) {
+    /// Allows the custodians to open these nodes in the next [`Cluster::wait_until_healthy`].
+    pub fn allow_sealed(&mut self, ids: &[NodeId]) {
         self.may_be_sealed.extend(ids);
     }
 
@@ -160,9 +162,9 @@ impl<'a> Cluster<'a> {
         let mut members = self.members.clone();
         let ticket = self.operator.write_ticket(&members.all(), id)?;
         self.start_node(id, Some(&ticket))?;
-        retry(PATIENCE, || {
-            let cluster = self.operator.read_status(&members.all())?.cluster.about("no node knows the cluster")?;
-            cluster.nodes.iter().any(|node| node.node == id).then_some(()).about(format!("node {id} has not joined"))
+        retry(RETRY_TIME_MAX, || {
+            let cluster = self.operator.read_status(&members.all())?.cluster.context("no node knows the cluster")?;
+            cluster.nodes.iter().any(|node| node.node == id).then_some(()).context(format!("node {id} has not joined"))
         })?;
         members.learners.push(id);
         self.set_members(members)
@@ -170,7 +172,7 @@ impl<'a> Cluster<'a> {
 
     /// Waits until there is a leader and every member is open and has caught up, and returns the leader. Custodians open
     /// the nodes that were started or sealed.
-    pub fn await_whole(&mut self) -> Result<NodeId> {
+    pub fn wait_until_healthy(&mut self) -> Result<NodeId> {
         let (started, members) = (Instant::now(), self.members.all());
         let (mut target_index, mut last_ceremony) = (None, None::<Instant>);
         loop {
@@ -179,7 +181,11 @@ impl<'a> Cluster<'a> {
                 let leader = self.check_caught_up(&status, &mut target_index)?;
                 Ok((
                     leader,
-                    status.seals().filter(|seal| seal.state != "open").map(|seal| seal.node).collect::<Vec<_>>(),
+                    status
+                        .seal_statuses()
+                        .filter(|seal| seal.state != "open")
+                        .map(|seal| seal.node)
+                        .collect::<Vec<_>>(),
                 ))
             });
             let problem = match progress {
@@ -192,7 +198,7 @@ impl<'a> Cluster<'a> {
                         return Err(HarnessError::new(format!("node {id} is sealed, but was not restarted or sealed")));
                     }
                     if last_ceremony.is_none_or(|time| time.elapsed() > CEREMONY_INTERVAL) {
-                        self.operator.hold_ceremony(&members, &CUSTODIANS[..THRESHOLD])?;
+                        self.operator.run_unseal_ceremony(&members, &CUSTODIANS[..THRESHOLD])?;
                         last_ceremony = Some(Instant::now());
                         continue;
                     }
@@ -200,8 +206,8 @@ impl<'a> Cluster<'a> {
                 }
                 Err(error) => error.to_string(),
             };
-            if started.elapsed() > PATIENCE {
-                return Err(HarnessError::new(format!("timed out after {} s: {problem}", PATIENCE.as_secs())));
+            if started.elapsed() > RETRY_TIME_MAX {
+                return Err(HarnessError::new(format!("timed out after {} s: {problem}", RETRY_TIME_MAX.as_secs())));
             }
             interrupt::sleep(STATUS_INTERVAL)?;
         }
@@ -209,7 +215,7 @@ impl<'a> Cluster<'a> {
 
     fn check_running(&mut self) -> Result<()> {
         for id in self.members.all() {
-            if let Some(exit) = self.process(id)?.ended()? {
+            if let Some(exit) = self.process(id)?.exit_status()? {
                 let log = self.read_log(id)?;
                 let last_line = log.lines().last().unwrap_or_default();
                 return Err(HarnessError::new(format!("node {id} has ended ({exit}): {last_line}")));
@@ -220,18 +226,18 @@ impl<'a> Cluster<'a> {
 
     /// Returns the leader if every member answers, has its role, and has applied `target_index`. That is set to the
     /// highest applied index when all members first answer.
-    fn check_caught_up(&self, status: &Status, target_index: &mut Option<u64>) -> Result<NodeId> {
-        let cluster = status.cluster.as_ref().about("no node knows the cluster")?;
+    fn check_caught_up(&self, status: &OperatorStatus, target_index: &mut Option<u64>) -> Result<NodeId> {
+        let cluster = status.cluster.as_ref().context("no node knows the cluster")?;
         let mut applied = Vec::new();
         for id in self.members.all() {
-            status.seals().find(|seal| seal.node == id).about(format!("node {id} does not answer"))?;
+            status.seal_statuses().find(|seal| seal.node == id).context(format!("node {id} does not answer"))?;
             let node = cluster.nodes.iter().find(|node| node.node == id && node.reachable);
-            let node = node.about(format!("node {id} is unreachable"))?;
+            let node = node.context(format!("node {id} is unreachable"))?;
             let role = if self.members.voters.contains(&id) { "voter" } else { "learner" };
-            (node.wanted == role).then_some(()).about(format!("node {id} is not a {role}"))?;
+            (node.wanted == role).then_some(()).context(format!("node {id} is not a {role}"))?;
             applied.push((node.applied_index.unwrap_or(0), id));
         }
-        self.members.voters.contains(&cluster.leader).then_some(()).about("there is no leader")?;
+        self.members.voters.contains(&cluster.leader).then_some(()).context("there is no leader")?;
         let target = *target_index.get_or_insert(applied.iter().map(|(index, _)| *index).max().unwrap_or(0));
         match applied.iter().find(|(index, _)| *index < target) {
             Some((index, id)) => Err(HarnessError::new(format!("node {id} has applied entry {index} of {target}"))),
@@ -240,7 +246,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-impl Drop for Cluster<'_> {
+impl Drop for LabCluster<'_> {
     /// A volume cannot be unmounted while its node runs.
     fn drop(&mut self) {
         for process in self.processes.values_mut() {

@@ -3,7 +3,7 @@
 use super::network::run_ip;
 use super::run_tool;
 use crate::run_folder::Host;
-use claviger_harness::{About, HarnessError, Result};
+use claviger_harness::{ErrorContext, HarnessError, Result};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::ioctl::{Updater, ioctl};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -78,15 +78,15 @@ impl Drop for DelayLine {
 
 #[allow(unsafe_code, reason = "no safe function knows this ioctl")]
 fn open_device(router: &Host) -> Result<File> {
-    let namespace = File::open(format!("/run/netns/{}", router.namespace)).about(&router.namespace)?;
-    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).about("setns")?;
-    let device = File::options().read(true).write(true).open("/dev/net/tun").about("no netem, and /dev/net/tun")?;
+    let namespace = File::open(format!("/run/netns/{}", router.namespace)).context(&router.namespace)?;
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).context("setns")?;
+    let device = File::options().read(true).write(true).open("/dev/net/tun").context("no netem, and /dev/net/tun")?;
     // `struct ifreq`: a name of 16 bytes, then the flags.
     let mut request = [0_u8; 40];
     request[..DEVICE.len()].copy_from_slice(DEVICE.as_bytes());
     request[16..18].copy_from_slice(&(IFF_TUN | IFF_NO_PI).to_ne_bytes());
     // SAFETY: the opcode reads and writes one `struct ifreq`, which has at most 40 bytes, and keeps no pointer.
-    unsafe { ioctl(&device, Updater::<TUNSETIFF, [u8; 40]>::new(&mut request)) }.about("TUNSETIFF")?;
+    unsafe { ioctl(&device, Updater::<TUNSETIFF, [u8; 40]>::new(&mut request)) }.context("TUNSETIFF")?;
     Ok(device)
 }
 
@@ -98,9 +98,9 @@ fn forward_packets(mut device: &File, stop: &AtomicBool) -> Result<()> {
             device.write_all(&packet)?;
         }
         let wait = queue.front().map_or(IDLE_WAIT, |(due, _)| due.saturating_duration_since(Instant::now()));
-        match poll(&mut [PollFd::new(device, PollFlags::IN)], Some(&Timespec::try_from(wait).about("timeout")?)) {
+        match poll(&mut [PollFd::new(device, PollFlags::IN)], Some(&Timespec::try_from(wait).context("timeout")?)) {
             Ok(0) | Err(rustix::io::Errno::INTR) => continue,
-            ready => ready.about("poll")?,
+            ready => ready.context("poll")?,
         };
         let length = device.read(&mut buffer)?;
         if queue.len() < QUEUE_PACKETS_MAX {

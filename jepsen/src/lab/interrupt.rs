@@ -14,7 +14,7 @@ static REASON: Mutex<Option<String>> = Mutex::new(None);
 static INTERRUPTED: Condvar = Condvar::new();
 
 /// From now on an interrupt makes [`sleep`] fail, and calls `unblock` to end the processes that the run may wait for.
-pub fn watch(limit: Duration, unblock: impl FnOnce() + Send + 'static) -> Result<()> {
+pub fn install_signal_and_timeout_handler(limit: Duration, unblock: impl FnOnce() + Send + 'static) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let entered = runtime.enter();
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -41,7 +41,7 @@ pub fn watch(limit: Duration, unblock: impl FnOnce() + Send + 'static) -> Result
 }
 
 /// Fails if the run was interrupted.
-pub fn check() -> Result<()> {
+pub fn check_not_interrupted() -> Result<()> {
     sleep(Duration::ZERO)
 }
 

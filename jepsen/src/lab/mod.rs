@@ -8,8 +8,8 @@ pub mod operator;
 pub mod requirements;
 pub mod setup;
 
-use crate::power::rights::search_path;
-use claviger_harness::{About, HarnessError, Result};
+use crate::power::prerequisites::search_path;
+use claviger_harness::{ErrorContext, HarnessError, Result};
 use std::io::Write;
 use std::process::{Command, Stdio};
 
@@ -19,10 +19,10 @@ fn run_tool(command: &mut Command, input: &str) -> Result<String> {
         [command.get_program()].into_iter().chain(command.get_args()).map(|w| w.to_string_lossy()).collect();
     let line = words.join(" ");
     command.env("PATH", search_path()).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().about(&line)?;
+    let mut child = command.spawn().context(&line)?;
     // If the tool ends before it has read everything, its exit status says why.
-    child.stdin.take().about("no pipe")?.write_all(input.as_bytes()).ok();
-    let output = child.wait_with_output().about(&line)?;
+    child.stdin.take().context("no pipe")?.write_all(input.as_bytes()).ok();
+    let output = child.wait_with_output().context(&line)?;
     if !output.status.success() {
         return Err(HarnessError::new(format!("{line}: {}", String::from_utf8_lossy(&output.stderr).trim())));
     }
@@ -35,6 +35,6 @@ pub fn join_ids(ids: &[u64]) -> String {
 }
 
 /// The ids in `all` that are not in `some`.
-pub fn without(all: &[u64], some: &[u64]) -> Vec<u64> {
+pub fn ids_except(all: &[u64], some: &[u64]) -> Vec<u64> {
     all.iter().copied().filter(|id| !some.contains(id)).collect()
 }

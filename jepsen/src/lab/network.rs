@@ -5,9 +5,9 @@
 
 use super::delay::DelayLine;
 use super::run_tool;
-use crate::power::rights::search_path;
-use crate::run_folder::{Host, Region, Run, command_in};
-use claviger_harness::{About, Result};
+use crate::power::prerequisites::search_path;
+use crate::run_folder::{Host, Region, Run, command_in_namespace};
+use claviger_harness::{ErrorContext, Result};
 use serde_json::Value;
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
@@ -47,7 +47,7 @@ pub fn kill_processes(prefix: &str) {
 
 /// The network of one run. When it is dropped, or this process dies, a guardian kills the hosts' processes and deletes the
 /// namespaces.
-pub struct Network {
+pub struct LabNetwork {
     switch: String,
     router: Host,
     /// Not the router's: a delayed packet crosses the bridge twice, and must meet the rules once.
@@ -60,20 +60,20 @@ pub struct Network {
 /// The rules of one fault, while they are in force.
 pub struct RuleTable(String);
 
-impl Network {
+impl LabNetwork {
     /// Creates the hosts of `run`. The names of all namespaces begin with `prefix`.
-    pub fn create(prefix: &str, run: &Run, needs_delay: bool) -> Result<Network> {
+    pub fn create(prefix: &str, run: &Run, needs_delay: bool) -> Result<LabNetwork> {
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("read -r _\n{KILL_PROCESSES}{DELETE_NAMESPACES}"), "guardian", prefix]);
         // In a group of its own, the guardian survives Ctrl-C.
         shell.env("PATH", search_path()).process_group(0);
-        let guardian = shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().about("sh")?;
+        let guardian = shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().context("sh")?;
         let router = describe_host(prefix, "router", ROUTER_NUMBER, Region::North, &run.observer.temp);
         let switch = format!("{prefix}-switch");
         let regional: Vec<&Host> = run.nodes.iter().map(|node| &node.host).chain(&run.clients).collect();
-        let filtered_ports = regional.iter().map(|host| port_of(host)).collect();
+        let filtered_ports = regional.iter().map(|host| bridge_port_name(host)).collect();
         let mut network =
-            Network { switch, router, filtered_ports, tables: AtomicU64::new(0), delay_line: None, guardian };
+            LabNetwork { switch, router, filtered_ports, tables: AtomicU64::new(0), delay_line: None, guardian };
 
         network.connect_hosts(&[&regional[..], &[&run.observer, &network.router]].concat())?;
         for node in &run.nodes {
@@ -96,7 +96,7 @@ impl Network {
 
         let mut script = String::from("link add name switch type bridge\nlink set switch up\n");
         for host in hosts {
-            let (port, namespace, mac) = (port_of(host), &host.namespace, mac_of(host));
+            let (port, namespace, mac) = (bridge_port_name(host), &host.namespace, mac_address(host));
             script += &format!("link add {port} type veth peer name eth0 netns {namespace} address {mac}\n");
             script += &format!("link set {port} master switch up\n");
         }
@@ -104,7 +104,9 @@ impl Network {
 
         for host in hosts {
             let mut script = format!("link set lo up\naddress add {}/24 dev eth0\nlink set eth0 up\n", host.ip);
-            script.extend(hosts.iter().filter(|other| other.ip != host.ip).map(|other| neighbour_line(other, other)));
+            script.extend(
+                hosts.iter().filter(|other| other.ip != host.ip).map(|other| neighbour_entry_command(other, other)),
+            );
             run_ip(&host.namespace, &script)?;
         }
         Ok(())
@@ -112,13 +114,13 @@ impl Network {
 
     /// Sends the packets of `from` to each of `to` through the delaying router, or directly again. Connections survive.
     pub fn set_delay(&self, from: &Host, to: &[&Host], delayed: bool) -> Result<()> {
-        let lines = to.iter().map(|host| neighbour_line(host, if delayed { &self.router } else { host }));
+        let lines = to.iter().map(|host| neighbour_entry_command(host, if delayed { &self.router } else { host }));
         run_ip(&from.namespace, &lines.collect::<String>())
     }
 
     /// An nftables expression that matches the packets on their way to the delaying router.
-    pub fn match_delayed(&self) -> String {
-        format!("ether daddr {}", mac_of(&self.router))
+    pub fn delayed_packets_expression(&self) -> String {
+        format!("ether daddr {}", mac_address(&self.router))
     }
 
     /// Puts nftables rules in force, all at once. Each must have a `counter`.
@@ -127,22 +129,23 @@ impl Network {
         // On the hosts' ports of the bridge, because more kernels can send resets there than in the bridge itself.
         let hook = format!("type filter hook ingress devices = {{ {} }} priority 0;", self.filtered_ports.join(", "));
         let script = format!("table netdev {name} {{\nchain rules {{\n{hook}\n{}\n}}\n}}\n", rules.join("\n"));
-        run_tool(command_in(&self.switch, "nft").args(["--file", "-"]), &script)?;
+        run_tool(command_in_namespace(&self.switch, "nft").args(["--file", "-"]), &script)?;
         Ok(RuleTable(name))
     }
 
     /// Removes the rules, and returns how many packets they matched.
     pub fn remove_rules(&self, RuleTable(name): RuleTable) -> Result<u64> {
-        let listing = run_tool(command_in(&self.switch, "nft").args(["--json", "list", "table", "netdev", &name]), "")?;
-        run_tool(command_in(&self.switch, "nft").args(["delete", "table", "netdev", &name]), "")?;
-        let listing: Value = serde_json::from_str(&listing).about("the listing of nft")?;
+        let listing =
+            run_tool(command_in_namespace(&self.switch, "nft").args(["--json", "list", "table", "netdev", &name]), "")?;
+        run_tool(command_in_namespace(&self.switch, "nft").args(["delete", "table", "netdev", &name]), "")?;
+        let listing: Value = serde_json::from_str(&listing).context("the listing of nft")?;
         let rules = listing["nftables"].as_array().into_iter().flatten();
         let expressions = rules.filter_map(|entry| entry["rule"]["expr"].as_array()).flatten();
         Ok(expressions.filter_map(|expression| expression["counter"]["packets"].as_u64()).sum())
     }
 }
 
-impl Drop for Network {
+impl Drop for LabNetwork {
     fn drop(&mut self) {
         self.delay_line = None;
         drop(self.guardian.stdin.take());
@@ -172,17 +175,17 @@ fn forward_metrics(node: &Host, observer: &Host, port: u16) -> Result<()> {
 
 /// Runs lines of `ip` in a namespace.
 pub(super) fn run_ip(namespace: &str, script: &str) -> Result<()> {
-    run_tool(command_in(namespace, "ip").args(["-batch", "-"]), script).map(drop)
+    run_tool(command_in_namespace(namespace, "ip").args(["-batch", "-"]), script).map(drop)
 }
 
-fn port_of(host: &Host) -> String {
+fn bridge_port_name(host: &Host) -> String {
     format!("port{}", host.ip.octets()[3])
 }
 
-fn mac_of(host: &Host) -> String {
+fn mac_address(host: &Host) -> String {
     format!("02:00:00:00:00:{:02x}", host.ip.octets()[3])
 }
 
-fn neighbour_line(destination: &Host, next_hop: &Host) -> String {
-    format!("neighbour replace {} lladdr {} dev eth0 nud permanent\n", destination.ip, mac_of(next_hop))
+fn neighbour_entry_command(destination: &Host, next_hop: &Host) -> String {
+    format!("neighbour replace {} lladdr {} dev eth0 nud permanent\n", destination.ip, mac_address(next_hop))
 }

@@ -2,9 +2,9 @@
 
 use super::interrupt::{self, retry};
 use crate::run_folder::{NodeId, Run, now};
-use claviger_harness::pki::uri;
+use claviger_harness::pki::identity_uri;
 use claviger_harness::tool::Ran;
-use claviger_harness::{About, HarnessError, Result};
+use claviger_harness::{ErrorContext, HarnessError, Result};
 use serde::Deserialize;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -17,7 +17,7 @@ pub const CUSTODIANS: [&str; 5] = ["ada", "ben", "cleo", "dan", "eve"];
 /// The first `THRESHOLD` custodians offer shares, approve and sign.
 pub const THRESHOLD: usize = 3;
 /// How long a failing command is repeated. Longer than any fault that may be in force meanwhile.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const RETRY_TIME_MAX: Duration = Duration::from_secs(90);
 /// A command that takes longer is killed.
 const COMMAND_SECONDS_MAX: &str = "60";
 
@@ -30,7 +30,7 @@ pub struct Operator {
 
 /// The part of `claviger operator status --output json` that the nemeses read.
 #[derive(Debug, Deserialize)]
-pub struct Status {
+pub struct OperatorStatus {
     pub cluster: Option<ClusterStatus>,
     pub endpoints: Vec<EndpointStatus>,
 }
@@ -53,19 +53,19 @@ pub struct MemberStatus {
 
 #[derive(Debug, Deserialize)]
 pub struct EndpointStatus {
-    pub seal: Option<SealStatus>,
+    pub seal: Option<EndpointSeal>,
 }
 
 #[derive(Debug, Deserialize)]
-pub struct SealStatus {
+pub struct EndpointSeal {
     pub node: NodeId,
     pub state: String,
     pub generation: u64,
 }
 
-impl Status {
+impl OperatorStatus {
     /// What the nodes that answered say about themselves.
-    pub fn seals(&self) -> impl Iterator<Item = &SealStatus> {
+    pub fn seal_statuses(&self) -> impl Iterator<Item = &EndpointSeal> {
         self.endpoints.iter().filter_map(|endpoint| endpoint.seal.as_ref())
     }
 }
@@ -77,7 +77,7 @@ impl Operator {
 
     /// Runs `claviger` with the words of `line`, as `person`, with `nodes` as its addresses.
     pub fn run_as(&self, person: &str, nodes: &[NodeId], line: &str) -> Result<Ran> {
-        interrupt::check()?;
+        interrupt::check_not_interrupted()?;
         let address = |id: &NodeId| Ok(format!("{}:{}", self.run.node(*id)?.host.ip, self.run.ports.grpc));
         let addresses = nodes.iter().map(address).collect::<Result<Vec<_>>>()?.join(",");
         let mut command = self.run.observer.command("timeout");
@@ -89,12 +89,12 @@ impl Operator {
             command.env("CLAVIGER_KEY_FILE", format!("pki/{person}.key"));
         }
         let began = now();
-        let output = command.output().about("claviger")?;
+        let output = command.output().context("claviger")?;
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         let ran = Ran { code: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr };
 
         let path = self.run.folder.join("logs/operator.log");
-        let mut log = OpenOptions::new().create(true).append(true).open(&path).about(path.display())?;
+        let mut log = OpenOptions::new().create(true).append(true).open(&path).context(path.display())?;
         let (took_ms, code) = ((now() - began) / 1_000_000, ran.code);
         writeln!(log, "{began} {person} at {nodes:?}: claviger {line}: exit {code} after {took_ms} ms")?;
         log.write_all(ran.stderr.as_bytes())?;
@@ -102,7 +102,7 @@ impl Operator {
     }
 
     /// The same, but any exit status other than 0 is an error.
-    pub fn require_as(&self, person: &str, nodes: &[NodeId], line: &str) -> Result<Ran> {
+    pub fn run_as_expecting_success(&self, person: &str, nodes: &[NodeId], line: &str) -> Result<Ran> {
         let ran = self.run_as(person, nodes, line)?;
         match ran.code {
             0 => Ok(ran),
@@ -111,9 +111,9 @@ impl Operator {
     }
 
     /// Runs a command as the administrator until it succeeds. If it waits for approval, the custodians give it.
-    pub fn administer(&self, nodes: &[NodeId], line: &str) -> Result<Ran> {
-        retry(PATIENCE, || {
-            let result = self.require_as(ADMINISTRATOR, nodes, line);
+    pub fn run_as_admin_with_approvals(&self, nodes: &[NodeId], line: &str) -> Result<Ran> {
+        retry(RETRY_TIME_MAX, || {
+            let result = self.run_as_expecting_success(ADMINISTRATOR, nodes, line);
             if let Some(request) = result.as_ref().err().and_then(|error| find_approval_request(&error.to_string())) {
                 for name in &CUSTODIANS[..THRESHOLD] {
                     let line = format!("approval sign {request} --identity people/{name}.custodian --yes");
@@ -125,34 +125,37 @@ impl Operator {
     }
 
     /// The words of a custodian's command that takes their share and their private file.
-    pub fn custodian_line(name: &str, verb: &str) -> String {
+    pub fn custodian_command_line(name: &str, verb: &str) -> String {
         format!("custodian {verb} shares/{name}.share --identity people/{name}.custodian")
     }
 
     /// One ceremony of `restarted.md`. The caller checks which nodes it has opened.
-    pub fn hold_ceremony(&self, nodes: &[NodeId], custodians: &[&str]) -> Result<Vec<Ran>> {
+    pub fn run_unseal_ceremony(&self, nodes: &[NodeId], custodians: &[&str]) -> Result<Vec<Ran>> {
         self.run_as(ADMINISTRATOR, nodes, "operator unseal")?;
-        custodians.iter().map(|name| self.run_as(name, nodes, &Operator::custodian_line(name, "offer"))).collect()
+        custodians
+            .iter()
+            .map(|name| self.run_as(name, nodes, &Operator::custodian_command_line(name, "offer")))
+            .collect()
     }
 
-    pub fn read_status(&self, nodes: &[NodeId]) -> Result<Status> {
+    pub fn read_status(&self, nodes: &[NodeId]) -> Result<OperatorStatus> {
         let ran = self.run_as(ADMINISTRATOR, nodes, "operator status --output json --deadline-ms 3000")?;
-        serde_json::from_slice(&ran.stdout).about(format!("no status: {}", ran.stderr.trim()))
+        serde_json::from_slice(&ran.stdout).context(format!("no status: {}", ran.stderr.trim()))
     }
 
     /// Initializes the cluster with the default rules. The cluster is still sealed afterwards.
-    pub fn found_cluster(&self, voters: &[NodeId]) -> Result<()> {
+    pub fn initialize_cluster(&self, voters: &[NodeId]) -> Result<()> {
         let custodians = CUSTODIANS.map(|name| format!("--custodian people/{name}.custodian.pub")).join(" ");
-        let founder = uri("operator", ADMINISTRATOR);
+        let founder = identity_uri("operator", ADMINISTRATOR);
         let line = format!("operator init --threshold {THRESHOLD} --out shares --administrator {founder} {custodians}");
-        self.require_as(ADMINISTRATOR, voters, &line).map(drop)
+        self.run_as_expecting_success(ADMINISTRATOR, voters, &line).map(drop)
     }
 
     /// Writes a join ticket for `node`, and returns its file.
     pub fn write_ticket(&self, members: &[NodeId], node: NodeId) -> Result<PathBuf> {
-        self.administer(members, &format!("operator join {node} --ticket node{node}.ticket"))?;
+        self.run_as_admin_with_approvals(members, &format!("operator join {node} --ticket node{node}.ticket"))?;
         let path = self.home.join(format!("node{node}.ticket"));
-        fs::metadata(&path).about(path.display())?;
+        fs::metadata(&path).context(path.display())?;
         Ok(path)
     }
 }

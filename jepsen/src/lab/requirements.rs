@@ -2,7 +2,7 @@
 
 use super::run_tool;
 use crate::nemesis::Nemesis;
-use crate::power::rights::{self, is_installed};
+use crate::power::prerequisites::{self, is_installed};
 use crate::workload::{Workload, prometheus_path};
 use std::process::Command;
 
@@ -48,7 +48,7 @@ pub fn list_missing(workloads: &[Workload], nemeses: &[Nemesis]) -> Vec<String> 
         missing.extend(trial.err().map(|error| format!("network namespaces with nftables for devices: {error}")));
     }
     if missing.is_empty() && nemeses.iter().any(|nemesis| nemesis.needs_volumes()) {
-        missing.extend(rights::missing());
+        missing.extend(prerequisites::find_missing());
     }
     missing
 }

@@ -4,10 +4,10 @@ use super::delay::ROUND_TRIP_MS;
 use super::network::describe_host;
 use super::operator::{ADMINISTRATOR, CUSTODIANS, Operator};
 use crate::nemesis::schedule::Schedule;
-use crate::run_folder::{Identity, Node, NodeRole, Ports, Programs, Region, Run};
+use crate::run_folder::{CallerCredentials, LabNode, NodeRole, Ports, Programs, Region, Run};
 use crate::workload::Workload;
-use claviger_harness::pki::{DOMAIN, uri};
-use claviger_harness::{About, Result};
+use claviger_harness::pki::{DOMAIN, identity_uri};
+use claviger_harness::{ErrorContext, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -31,12 +31,12 @@ pub fn describe_run(
     let roles = [
         vec![NodeRole::Voter; schedule.topology.voters],
         vec![NodeRole::Learner; if has_far_region { FAR_NODES } else { 0 }],
-        vec![NodeRole::Spare; schedule.count_spares()],
+        vec![NodeRole::Spare; schedule.spare_nodes_needed()],
     ];
     let describe_node = |(number, initial_role): (u8, NodeRole)| {
         let region = if initial_role == NodeRole::Learner { Region::South } else { Region::North };
         let name = format!("n{number}");
-        Node {
+        LabNode {
             id: number.into(),
             host: describe_host(prefix, &name, number, region, home),
             initial_role,
@@ -48,8 +48,8 @@ pub fn describe_run(
     if has_far_region {
         clients.push(describe_host(prefix, "client-south", 102, Region::South, home));
     }
-    let [administrator, auditor, billing, shipping] = CALLERS.map(|(kind, name)| Identity {
-        uri: uri(kind, name),
+    let [administrator, auditor, billing, shipping] = CALLERS.map(|(kind, name)| CallerCredentials {
+        uri: identity_uri(kind, name),
         cert: home.join(format!("pki/{name}.crt")),
         key: home.join(format!("pki/{name}.key")),
     });
@@ -77,7 +77,7 @@ pub fn describe_run(
 /// Writes all files into `home`, and returns the secrets in them.
 pub fn write_files(run: &Run, home: &Path) -> Result<Vec<String>> {
     let operator = Operator::new(run, home);
-    let claviger = |line: &str| operator.require_as(ADMINISTRATOR, &[], line);
+    let claviger = |line: &str| operator.run_as_expecting_success(ADMINISTRATOR, &[], line);
     // grpcio does not support Ed25519.
     claviger("cert create-ca --out pki/callers --algorithm p256")?;
     claviger("cert create-ca --out pki/peers")?;
@@ -88,24 +88,24 @@ pub fn write_files(run: &Run, home: &Path) -> Result<Vec<String>> {
         claviger(&issue("callers", name, kind, name))?;
     }
     for name in CUSTODIANS {
-        claviger(&format!("custodian keygen --name {} --out people", uri("custodian", name)))?;
+        claviger(&format!("custodian keygen --name {} --out people", identity_uri("custodian", name)))?;
     }
     for node in &run.nodes {
         let (id, name) = (node.id.to_string(), &node.host.name);
         let server = issue("callers", &format!("{name}-server"), "node", &id);
         claviger(&format!("{server} --ip {} --dns {}", node.host.ip, run.server_name))?;
         claviger(&issue("peers", &format!("{name}-peer"), "node", &id))?;
-        fs::write(home.join(format!("{name}.toml")), format_config(run, node)).about("a node's configuration")?;
+        fs::write(home.join(format!("{name}.toml")), format_config(run, node)).context("a node's configuration")?;
     }
     read_secrets(home)
 }
 
 /// Only names and addresses are set: all other settings have their defaults.
-fn format_config(run: &Run, node: &Node) -> String {
+fn format_config(run: &Run, node: &LabNode) -> String {
     let Ports { grpc, peers, metrics, transit, kmip } = run.ports;
     let (id, name, data, founder) = (node.id, &node.host.name, &node.data, &run.administrator.uri);
     let location = if node.host.region == Region::North { "north" } else { "south" };
-    let founds_with = |other: &Node| node.initial_role == NodeRole::Voter && other.initial_role == NodeRole::Voter;
+    let founds_with = |other: &LabNode| node.initial_role == NodeRole::Voter && other.initial_role == NodeRole::Voter;
     let known = run.nodes.iter().filter(|other| other.id == id || founds_with(other));
     let known: String = known.map(|other| format!("{} = \"{}:{peers}\"\n", other.id, other.host.ip)).collect();
     format!(

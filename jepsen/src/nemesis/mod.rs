@@ -6,13 +6,13 @@ mod network;
 mod operations;
 mod process;
 mod recovery;
+pub mod runner;
 pub mod schedule;
-pub mod turn;
 
 use clap::ValueEnum;
 use claviger_harness::Result;
+use runner::FaultRunner;
 use std::fmt;
-use turn::Turn;
 
 /// A kind of fault. `README.md` describes each. The word before the first hyphen names its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -74,7 +74,7 @@ impl Nemesis {
     }
 
     /// How many new nodes one fault uses up.
-    pub fn count_spares(self) -> usize {
+    pub fn spare_nodes_needed(self) -> usize {
         match self {
             Nemesis::MemberReplace => 1,
             Nemesis::MemberResize => 2,
@@ -83,27 +83,27 @@ impl Nemesis {
     }
 
     /// Causes the fault, heals it, and waits until the cluster is healthy.
-    fn play(self, turn: &mut Turn) -> Result<()> {
+    fn run_fault(self, runner: &mut FaultRunner) -> Result<()> {
         use Nemesis::*;
         match self {
             PartitionHalves | PartitionRing | PartitionBridge | PartitionLeader | PartitionFollower
             | PartitionOneWay | PartitionRegions | PartitionLeaderFar | PartitionClient | PartitionNearRegion
             | PortLeaderIn | PortLeaderOut | PortAll | PacketLong | PacketLoss | PacketReset => {
-                network::break_links(turn)
+                network::break_links(runner)
             }
-            PacketDelay => network::delay_links(turn),
-            KillLeader | KillMinority | KillAll => process::kill(turn),
-            PauseLeader | PauseMinority | PauseAll => process::pause(turn),
-            DiskPowerCut => disk::cut_power(turn),
-            DiskDamage => disk::damage_file(turn),
-            DiskFull => disk::fill_disk(turn),
-            ClockOne | ClockMost => clock::jump_clocks(turn),
-            MemberReplace => operations::replace_member(turn),
-            MemberResize => operations::resize_cluster(turn),
-            Seal => operations::seal_cluster(turn),
-            RollingRestart => operations::restart_each_node(turn),
-            RegionSwitch => operations::switch_regions(turn),
-            Recovery => recovery::recover_from_loss(turn),
+            PacketDelay => network::delay_links(runner),
+            KillLeader | KillMinority | KillAll => process::kill_and_restart(runner),
+            PauseLeader | PauseMinority | PauseAll => process::pause_and_resume(runner),
+            DiskPowerCut => disk::cut_power(runner),
+            DiskDamage => disk::damage_file(runner),
+            DiskFull => disk::fill_disk(runner),
+            ClockOne | ClockMost => clock::jump_clocks(runner),
+            MemberReplace => operations::replace_member(runner),
+            MemberResize => operations::resize_cluster(runner),
+            Seal => operations::seal_cluster(runner),
+            RollingRestart => operations::restart_each_node(runner),
+            RegionSwitch => operations::switch_regions(runner),
+            Recovery => recovery::recover_from_loss(runner),
         }
     }
 }

@@ -1,45 +1,45 @@
 //! Faults of the nodes' processes: SIGKILL and SIGSTOP.
 
 use super::Nemesis;
-use super::turn::{Turn, name_nodes};
-use crate::lab::cluster::Cluster;
+use super::runner::{FaultRunner, format_nodes};
+use crate::lab::cluster::LabCluster;
 use crate::run_folder::{FaultClass, NodeId};
 use claviger_harness::{Result, process};
 use rustix::process::Signal;
 
-pub(super) fn kill(turn: &mut Turn) -> Result<()> {
-    let victims = begin_fault(turn, FaultClass::MinorityKilled, "SIGKILL");
-    turn.cluster.kill_nodes(&victims)?;
-    turn.hold_fault()?;
-    turn.cluster.start_nodes(&victims)?;
-    turn.end_fault(true)
+pub(super) fn kill_and_restart(runner: &mut FaultRunner) -> Result<()> {
+    let victims = choose_victims_and_begin_fault(runner, FaultClass::MinorityKilled, "SIGKILL");
+    runner.cluster.kill_nodes(&victims)?;
+    runner.hold_fault()?;
+    runner.cluster.start_nodes(&victims)?;
+    runner.end_fault(true)
 }
 
-pub(super) fn pause(turn: &mut Turn) -> Result<()> {
-    let victims = begin_fault(turn, FaultClass::MinorityPaused, "SIGSTOP");
-    signal_nodes(turn.cluster, &victims, Signal::STOP)?;
-    turn.hold_fault()?;
+pub(super) fn pause_and_resume(runner: &mut FaultRunner) -> Result<()> {
+    let victims = choose_victims_and_begin_fault(runner, FaultClass::MinorityPaused, "SIGSTOP");
+    signal_nodes(runner.cluster, &victims, Signal::STOP)?;
+    runner.hold_fault()?;
     let mut all_stopped = true;
     for id in &victims {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", turn.cluster.process(*id)?.pid()))?;
+        let status = std::fs::read_to_string(format!("/proc/{}/status", runner.cluster.process(*id)?.pid()))?;
         all_stopped &= status.contains("State:\tT");
     }
-    signal_nodes(turn.cluster, &victims, Signal::CONT)?;
-    turn.end_fault(all_stopped)
+    signal_nodes(runner.cluster, &victims, Signal::CONT)?;
+    runner.end_fault(all_stopped)
 }
 
-pub(super) fn signal_nodes(cluster: &mut Cluster, nodes: &[NodeId], signal: Signal) -> Result<()> {
-    nodes.iter().try_for_each(|id| process::kill(cluster.process(*id)?.pid(), signal))
+pub(super) fn signal_nodes(cluster: &mut LabCluster, nodes: &[NodeId], signal: Signal) -> Result<()> {
+    nodes.iter().try_for_each(|id| process::send_signal(cluster.process(*id)?.pid(), signal))
 }
 
 /// Chooses the victims, and returns them.
-fn begin_fault(turn: &mut Turn, minority_class: FaultClass, signal: &str) -> Vec<NodeId> {
-    let (class, victims) = match turn.card.nemesis {
-        Nemesis::KillLeader | Nemesis::PauseLeader => (minority_class, vec![turn.leader]),
-        Nemesis::KillMinority | Nemesis::PauseMinority => (minority_class, turn.pick_minority()),
-        _ => (FaultClass::NoMajority, turn.members()),
+fn choose_victims_and_begin_fault(runner: &mut FaultRunner, minority_class: FaultClass, signal: &str) -> Vec<NodeId> {
+    let (class, victims) = match runner.planned.nemesis {
+        Nemesis::KillLeader | Nemesis::PauseLeader => (minority_class, vec![runner.leader]),
+        Nemesis::KillMinority | Nemesis::PauseMinority => (minority_class, runner.pick_minority()),
+        _ => (FaultClass::NoMajority, runner.members()),
     };
-    let description = format!("{signal} for {}; the leader is {}", name_nodes(&victims), turn.leader);
-    turn.begin_fault(class, &victims, description);
+    let description = format!("{signal} for {}; the leader is {}", format_nodes(&victims), runner.leader);
+    runner.begin_fault(class, &victims, description);
     victims
 }

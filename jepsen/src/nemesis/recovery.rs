@@ -1,14 +1,14 @@
 //! The loss of most voters or of their region, and the recovery by `quorum-lost.md` or `region-lost.md`.
 
 use super::Nemesis;
-use super::network::{cut_nodes, disturb};
-use super::turn::{Turn, name_nodes};
-use crate::lab::cluster::Cluster;
+use super::network::{partition_rules, run_with_disturbance};
+use super::runner::{FaultRunner, format_nodes};
+use crate::lab::cluster::LabCluster;
 use crate::lab::interrupt::{self, retry};
-use crate::lab::operator::{ADMINISTRATOR, CUSTODIANS, Operator, PATIENCE, THRESHOLD};
-use crate::lab::{join_ids, without};
-use crate::run_folder::{FaultClass, Members, NodeId, Recovery};
-use claviger_harness::{About, HarnessError, Result};
+use crate::lab::operator::{ADMINISTRATOR, CUSTODIANS, Operator, RETRY_TIME_MAX, THRESHOLD};
+use crate::lab::{ids_except, join_ids};
+use crate::run_folder::{FaultClass, Members, NodeId, RecoveryResult};
+use claviger_harness::{ErrorContext, HarnessError, Result};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,88 +18,93 @@ const OPENING_TIME: Duration = Duration::from_secs(3);
 
 /// The part of `claviger operator recover --output json` that is read.
 #[derive(Deserialize)]
-struct Mandate {
+struct MandateSummary {
     digest: String,
     node: NodeId,
     generation: u64,
     revision: u64,
 }
 
-pub(super) fn recover_from_loss(turn: &mut Turn) -> Result<()> {
-    let members = turn.members();
-    let lost = if turn.cluster.members().learners.is_empty() { turn.pick_majority() } else { turn.voters() };
-    let left = without(&members, &lost);
-    let description = format!("{} are lost; custodians let {} go on", name_nodes(&lost), name_nodes(&left));
-    turn.begin_fault(FaultClass::NoMajority, &members, description).retired = lost.clone();
+pub(super) fn recover_from_loss(runner: &mut FaultRunner) -> Result<()> {
+    let members = runner.members();
+    let lost = if runner.cluster.members().learners.is_empty() { runner.pick_majority() } else { runner.voters() };
+    let left = ids_except(&members, &lost);
+    let description = format!("{} are lost; custodians let {} go on", format_nodes(&lost), format_nodes(&left));
+    runner.begin_fault(FaultClass::NoMajority, &members, description).retired = lost.clone();
     // The cut stays: the lost nodes must never hear of the new generation.
-    turn.network.add_rules(&cut_nodes(turn.cluster.run, &lost, &left))?;
-    turn.cluster.kill_nodes(&lost)?;
-    turn.hold_fault()?;
+    runner.network.add_rules(&partition_rules(runner.cluster.run, &lost, &left))?;
+    runner.cluster.kill_nodes(&lost)?;
+    runner.hold_fault()?;
 
     let disturbances = [Nemesis::PacketLoss, Nemesis::PacketReset];
-    let Mandate { revision, generation, .. } = disturb(turn, &disturbances, |cluster| continue_with(cluster, &left))?;
-    turn.fault()?.recovery = Some(Recovery { revision, generation, open_generations: vec![generation] });
-    turn.await_recovery(true)?;
+    let MandateSummary { revision, generation, .. } =
+        run_with_disturbance(runner, &disturbances, |cluster| recover_with_survivors(cluster, &left))?;
+    runner.current_fault()?.recovery =
+        Some(RecoveryResult { revision, generation, open_generations: vec![generation] });
+    runner.await_recovery(true)?;
 
-    try_to_open(turn.cluster, &lost)?;
-    let status = turn.cluster.operator.read_status(&members)?;
-    let open: BTreeSet<u64> = status.seals().filter(|seal| seal.state == "open").map(|seal| seal.generation).collect();
-    turn.fault()?.recovery = Some(Recovery { revision, generation, open_generations: open.into_iter().collect() });
-    turn.cluster.kill_nodes(&lost)?;
-    turn.record_faults(None)
+    try_to_open_abandoned_nodes(runner.cluster, &lost)?;
+    let status = runner.cluster.operator.read_status(&members)?;
+    let open: BTreeSet<u64> =
+        status.seal_statuses().filter(|seal| seal.state == "open").map(|seal| seal.generation).collect();
+    runner.current_fault()?.recovery =
+        Some(RecoveryResult { revision, generation, open_generations: open.into_iter().collect() });
+    runner.cluster.kill_nodes(&lost)?;
+    runner.record_faults(None)
 }
 
 /// Begins the next generation with the nodes that are left, and lets them all vote.
-fn continue_with(cluster: &mut Cluster, left: &[NodeId]) -> Result<Mandate> {
+fn recover_with_survivors(cluster: &mut LabCluster, left: &[NodeId]) -> Result<MandateSummary> {
     let operator = cluster.operator.clone();
     // Only the node with the longest log agrees.
     let mut candidates = left.iter().cycle();
-    let mandate = retry(PATIENCE, || request_mandate(&operator, *candidates.next().about("no node is left")?, left))?;
+    let mandate =
+        retry(RETRY_TIME_MAX, || request_mandate(&operator, *candidates.next().context("no node is left")?, left))?;
     let survivor = [mandate.node];
     for name in &CUSTODIANS[..THRESHOLD] {
-        let line = format!("{} --mandate {}", Operator::custodian_line(name, "consent"), mandate.digest);
-        retry(PATIENCE, || operator.require_as(name, &survivor, &line))?;
+        let line = format!("{} --mandate {}", Operator::custodian_command_line(name, "consent"), mandate.digest);
+        retry(RETRY_TIME_MAX, || operator.run_as_expecting_success(name, &survivor, &line))?;
     }
-    cluster.process(mandate.node)?.wait(PATIENCE)?;
+    cluster.process(mandate.node)?.wait(RETRY_TIME_MAX)?;
     cluster.start_nodes(&survivor)?;
-    retry(PATIENCE, || {
+    retry(RETRY_TIME_MAX, || {
         operator.read_status(&survivor)?;
-        operator.hold_ceremony(&survivor, &CUSTODIANS[..THRESHOLD])?;
-        operator.require_as(ADMINISTRATOR, &survivor, "operator status --wait 3")
+        operator.run_unseal_ceremony(&survivor, &CUSTODIANS[..THRESHOLD])?;
+        operator.run_as_expecting_success(ADMINISTRATOR, &survivor, "operator status --wait 3")
     })?;
 
-    let others = without(left, &survivor);
-    cluster.expect_sealed(left);
+    let others = ids_except(left, &survivor);
+    cluster.allow_sealed(left);
     cluster.set_members(Members { voters: survivor.to_vec(), learners: others.clone() })?;
     if !others.is_empty() {
-        cluster.await_whole()?;
-        operator.administer(left, &format!("operator promote {} --wait 30", join_ids(&others)))?;
+        cluster.wait_until_healthy()?;
+        operator.run_as_admin_with_approvals(left, &format!("operator promote {} --wait 30", join_ids(&others)))?;
         cluster.set_members(Members { voters: left.to_vec(), learners: Vec::new() })?;
     }
     Ok(mandate)
 }
 
-fn request_mandate(operator: &Operator, survivor: NodeId, left: &[NodeId]) -> Result<Mandate> {
+fn request_mandate(operator: &Operator, survivor: NodeId, left: &[NodeId]) -> Result<MandateSummary> {
     let mut line = String::from("operator recover --output json");
     if left.len() > 1 {
-        line += &format!(" --with {}", join_ids(&without(left, &[survivor])));
+        line += &format!(" --with {}", join_ids(&ids_except(left, &[survivor])));
     }
-    let answer = operator.require_as(ADMINISTRATOR, &[survivor], &line)?.json()?;
-    Mandate::deserialize(&answer["mandate"]).about("the mandate")
+    let answer = operator.run_as_expecting_success(ADMINISTRATOR, &[survivor], &line)?.json()?;
+    MandateSummary::deserialize(&answer["mandate"]).context("the mandate")
 }
 
 /// Restarts the abandoned nodes while they are still cut off, and has all custodians try to open them.
-fn try_to_open(cluster: &mut Cluster, abandoned: &[NodeId]) -> Result<()> {
+fn try_to_open_abandoned_nodes(cluster: &mut LabCluster, abandoned: &[NodeId]) -> Result<()> {
     cluster.start_nodes(abandoned)?;
     let operator = &cluster.operator;
-    retry(PATIENCE, || {
+    retry(RETRY_TIME_MAX, || {
         let status = operator.read_status(abandoned)?;
         let has_leader = status.cluster.as_ref().is_some_and(|cluster| cluster.leader != 0);
-        (has_leader && status.seals().count() == abandoned.len())
+        (has_leader && status.seal_statuses().count() == abandoned.len())
             .then_some(())
-            .about("the abandoned nodes have no leader")?;
+            .context("the abandoned nodes have no leader")?;
         // The attempt counts only if the shares were taken, or were held back for the right reason.
-        let offers = operator.hold_ceremony(abandoned, &CUSTODIANS)?;
+        let offers = operator.run_unseal_ceremony(abandoned, &CUSTODIANS)?;
         match offers[..THRESHOLD].iter().find(|offer| offer.code != 0 && !offer.stderr.contains("--rolled-back")) {
             Some(offer) => Err(HarnessError::new(format!("an offer to the abandoned nodes failed: {}", offer.stderr))),
             None => Ok(()),

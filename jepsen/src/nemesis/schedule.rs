@@ -9,7 +9,7 @@ use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 
 /// The time without faults after each fault.
-pub const CALM: Duration = Duration::from_secs(6);
+pub const CALM_TIME: Duration = Duration::from_secs(6);
 /// Long enough for the critical alert, whose `for` is 30 s.
 const LONG_OUTAGE: Duration = Duration::from_secs(62);
 /// Each spare node has a namespace and a disk, and is in the clients' lists of addresses.
@@ -29,7 +29,7 @@ impl Topology {
 
 /// One planned fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Card {
+pub struct PlannedFault {
     pub nemesis: Nemesis,
     /// How long the fault lasts, unless it is an operator's procedure.
     pub hold: Duration,
@@ -39,12 +39,12 @@ pub struct Card {
     pub seed: u64,
 }
 
-impl Card {
-    fn draw(nemesis: Nemesis, rng: &mut ChaCha8Rng) -> Card {
+impl PlannedFault {
+    fn random(nemesis: Nemesis, prng: &mut ChaCha8Rng) -> PlannedFault {
         let is_long =
-            matches!(nemesis, Nemesis::PortAll | Nemesis::KillAll | Nemesis::PauseAll) && rng.random_ratio(1, 3);
-        let hold = if is_long { LONG_OUTAGE } else { Duration::from_millis(rng.random_range(8_000..=15_000)) };
-        Card { nemesis, hold, is_disturbed: rng.random_ratio(1, 3), seed: rng.random() }
+            matches!(nemesis, Nemesis::PortAll | Nemesis::KillAll | Nemesis::PauseAll) && prng.random_ratio(1, 3);
+        let hold = if is_long { LONG_OUTAGE } else { Duration::from_millis(prng.random_range(8_000..=15_000)) };
+        PlannedFault { nemesis, hold, is_disturbed: prng.random_ratio(1, 3), seed: prng.random() }
     }
 
     /// About how long the fault takes, including the recovery and the calm time after it.
@@ -55,7 +55,7 @@ impl Card {
             Nemesis::Recovery => 35,
             _ => 4,
         };
-        self.hold + Duration::from_secs(seconds) + CALM
+        self.hold + Duration::from_secs(seconds) + CALM_TIME
     }
 }
 
@@ -70,9 +70,9 @@ pub struct Schedule {
     /// True if the seed chose `nemeses` by their estimated times. The run then continues until each has run once.
     pub may_overrun: bool,
     /// Several rounds of `nemeses`, each shuffled: more faults than the time allows.
-    pub cards: Vec<Card>,
+    pub planned_faults: Vec<PlannedFault>,
     /// A recovery leaves too few nodes for other faults, so it comes last and once.
-    pub recovery: Option<Card>,
+    pub recovery: Option<PlannedFault>,
 }
 
 impl Schedule {
@@ -84,56 +84,62 @@ impl Schedule {
         voters: Option<usize>,
         regions: Option<usize>,
     ) -> Result<Schedule> {
-        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut prng = ChaCha8Rng::seed_from_u64(seed);
         let named: Vec<Nemesis> = names.iter().filter_map(|name| Nemesis::from_str(name, false).ok()).collect();
-        let topology = choose_topology(&named, voters, regions, &mut rng)?;
+        let topology = choose_topology(&named, voters, regions, &mut prng)?;
         let mut nemeses = named.clone();
         for name in names.iter().filter(|name| *name != "none") {
-            nemeses.extend(expand_name(name)?.into_iter().filter(|nemesis| topology.allows(*nemesis)));
+            nemeses.extend(nemeses_for_name(name)?.into_iter().filter(|nemesis| topology.allows(*nemesis)));
         }
         nemeses.sort_unstable();
         nemeses.dedup();
 
-        let mut cards = deal_deck(&nemeses, &mut rng);
+        let mut planned_faults = plan_shuffled_round(&nemeses, &mut prng);
         let may_overrun = names.iter().any(|name| name == "all");
         if may_overrun {
-            cards.sort_by_key(|card| !named.contains(&card.nemesis));
+            planned_faults.sort_by_key(|planned| !named.contains(&planned.nemesis));
             let mut time = Duration::ZERO;
-            cards.retain(|card| {
-                let fits = time.is_zero() || time + card.estimate_time() <= duration || named.contains(&card.nemesis);
-                time += if fits { card.estimate_time() } else { Duration::ZERO };
+            planned_faults.retain(|planned| {
+                let fits =
+                    time.is_zero() || time + planned.estimate_time() <= duration || named.contains(&planned.nemesis);
+                time += if fits { planned.estimate_time() } else { Duration::ZERO };
                 fits
             });
-            nemeses.retain(|nemesis| cards.iter().any(|card| card.nemesis == *nemesis));
+            nemeses.retain(|nemesis| planned_faults.iter().any(|planned| planned.nemesis == *nemesis));
         }
-        let recovery = cards.iter().position(|card| card.nemesis == Nemesis::Recovery).map(|index| cards.remove(index));
-        let repeatable: Vec<Nemesis> = cards.iter().map(|card| card.nemesis).collect();
+        let recovery = planned_faults
+            .iter()
+            .position(|planned| planned.nemesis == Nemesis::Recovery)
+            .map(|index| planned_faults.remove(index));
+        let repeatable: Vec<Nemesis> = planned_faults.iter().map(|planned| planned.nemesis).collect();
         // There is always a second round, for the nemeses whose first fault had no effect.
-        while !cards.is_empty() && (cards.len() == repeatable.len() || CALM * (cards.len() as u32) < duration) {
-            cards.extend(deal_deck(&repeatable, &mut rng));
+        while !planned_faults.is_empty()
+            && (planned_faults.len() == repeatable.len() || CALM_TIME * (planned_faults.len() as u32) < duration)
+        {
+            planned_faults.extend(plan_shuffled_round(&repeatable, &mut prng));
         }
-        Ok(Schedule { seed, duration, topology, nemeses, may_overrun, cards, recovery })
+        Ok(Schedule { seed, duration, topology, nemeses, may_overrun, planned_faults, recovery })
     }
 
     /// How many spare nodes the run gets. When they are used up, the nemeses that need them are skipped.
-    pub fn count_spares(&self) -> usize {
-        let first_deck: usize = self.nemeses.iter().map(|nemesis| nemesis.count_spares()).sum();
+    pub fn spare_nodes_needed(&self) -> usize {
+        let first_round: usize = self.nemeses.iter().map(|nemesis| nemesis.spare_nodes_needed()).sum();
         let mut time = Duration::ZERO;
-        let in_time = self.cards.iter().take_while(|card| {
-            time += card.estimate_time();
+        let in_time = self.planned_faults.iter().take_while(|planned| {
+            time += planned.estimate_time();
             time <= self.duration
         });
-        in_time.map(|card| card.nemesis.count_spares()).sum::<usize>().clamp(first_deck, SPARES_MAX)
+        in_time.map(|planned| planned.nemesis.spare_nodes_needed()).sum::<usize>().clamp(first_round, SPARES_MAX)
     }
 }
 
-fn deal_deck(nemeses: &[Nemesis], rng: &mut ChaCha8Rng) -> Vec<Card> {
-    let mut deck: Vec<Card> = nemeses.iter().map(|nemesis| Card::draw(*nemesis, rng)).collect();
-    deck.shuffle(rng);
-    deck
+fn plan_shuffled_round(nemeses: &[Nemesis], prng: &mut ChaCha8Rng) -> Vec<PlannedFault> {
+    let mut round: Vec<PlannedFault> = nemeses.iter().map(|nemesis| PlannedFault::random(*nemesis, prng)).collect();
+    round.shuffle(prng);
+    round
 }
 
-fn expand_name(name: &str) -> Result<Vec<Nemesis>> {
+fn nemeses_for_name(name: &str) -> Result<Vec<Nemesis>> {
     let all = Nemesis::value_variants();
     let is_meant = |full: String| name == "all" || full == name || full.split('-').next() == Some(name);
     let meant: Vec<Nemesis> = all.iter().copied().filter(|nemesis| is_meant(nemesis.to_string())).collect();
@@ -151,9 +157,9 @@ fn choose_topology(
     named: &[Nemesis],
     voters: Option<usize>,
     regions: Option<usize>,
-    rng: &mut ChaCha8Rng,
+    prng: &mut ChaCha8Rng,
 ) -> Result<Topology> {
-    let (prefers_far_region, prefers_five): (bool, bool) = (rng.random_ratio(1, 3), rng.random());
+    let (prefers_far_region, prefers_five): (bool, bool) = (prng.random_ratio(1, 3), prng.random());
     let needs_far_region = named.iter().any(|nemesis| nemesis.needs_far_region());
     let needs_five = named.iter().any(|nemesis| nemesis.needs_five_voters());
     let regions = regions.unwrap_or(if needs_far_region || prefers_far_region { 2 } else { 1 });
@@ -171,25 +177,28 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    fn plan(seed: u64, seconds: u64, names: &str) -> Schedule {
+    fn plan_schedule(seed: u64, seconds: u64, names: &str) -> Schedule {
         let names: Vec<String> = names.split(',').map(str::to_owned).collect();
         Schedule::plan(seed, Duration::from_secs(seconds), &names, None, None).unwrap()
     }
 
     #[test]
     fn seed_decides_the_schedule() {
-        assert_eq!(plan(7, 300, "all"), plan(7, 300, "all"));
-        assert_ne!(plan(7, 300, "all").cards, plan(8, 300, "all").cards);
+        assert_eq!(plan_schedule(7, 300, "all"), plan_schedule(7, 300, "all"));
+        assert_ne!(plan_schedule(7, 300, "all").planned_faults, plan_schedule(8, 300, "all").planned_faults);
     }
 
     #[test]
-    fn all_chooses_what_fits_the_time_and_the_topology() {
+    fn nemesis_all_chooses_faults_that_fit_time_and_topology() {
         let mut chosen = BTreeSet::new();
-        for schedule in (0..200).map(|seed| plan(seed, 180, "all")) {
+        for schedule in (0..200).map(|seed| plan_schedule(seed, 180, "all")) {
             let repeatable = schedule.nemeses.len() - schedule.recovery.iter().count();
-            let first_deck = || schedule.cards[..repeatable].iter().chain(&schedule.recovery);
-            assert!(first_deck().map(Card::estimate_time).sum::<Duration>() <= schedule.duration);
-            assert_eq!(first_deck().map(|card| card.nemesis).collect::<BTreeSet<_>>().len(), schedule.nemeses.len());
+            let first_round = || schedule.planned_faults[..repeatable].iter().chain(&schedule.recovery);
+            assert!(first_round().map(PlannedFault::estimate_time).sum::<Duration>() <= schedule.duration);
+            assert_eq!(
+                first_round().map(|planned| planned.nemesis).collect::<BTreeSet<_>>().len(),
+                schedule.nemeses.len()
+            );
             assert!(schedule.nemeses.iter().all(|nemesis| schedule.topology.allows(*nemesis)));
             chosen.extend(schedule.nemeses);
         }
@@ -198,16 +207,19 @@ mod tests {
 
     #[test]
     fn named_nemesis_gets_its_topology_or_an_error() {
-        assert_eq!(plan(1, 60, "partition-ring,region-switch").topology, Topology { voters: 5, regions: 2 });
-        let refused = Schedule::plan(1, CALM, &["region-switch".into()], None, Some(1)).unwrap_err();
+        assert_eq!(plan_schedule(1, 60, "partition-ring,region-switch").topology, Topology { voters: 5, regions: 2 });
+        let refused = Schedule::plan(1, CALM_TIME, &["region-switch".into()], None, Some(1)).unwrap_err();
         assert_eq!(refused.to_string(), "region-switch needs two regions");
     }
 
     #[test]
     fn group_stands_for_its_nemeses() {
-        assert_eq!(plan(1, 60, "kill").nemeses, [Nemesis::KillLeader, Nemesis::KillMinority, Nemesis::KillAll]);
-        assert!(plan(1, 60, "none").cards.is_empty());
-        assert!(expand_name("kil").is_err());
+        assert_eq!(
+            plan_schedule(1, 60, "kill").nemeses,
+            [Nemesis::KillLeader, Nemesis::KillMinority, Nemesis::KillAll]
+        );
+        assert!(plan_schedule(1, 60, "none").planned_faults.is_empty());
+        assert!(nemeses_for_name("kil").is_err());
     }
 
     #[test]

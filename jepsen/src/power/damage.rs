@@ -1,16 +1,16 @@
 //! Disk faults under one node. The node must name the fault, unless no needed data was hit. The cluster must answer
 //! correctly throughout. Once its disk is repaired, the node must come back with all data.
 
-use super::grounds::{Grounds, named};
-use super::history::Wrong;
-use super::lots::Lots;
-use super::rounds::tell_wrongs;
-use super::writer::Crew;
-use claviger_harness::disk::compile;
-use claviger_harness::error::{About, Result};
+use super::history::PowerCutAnomaly;
+use super::prng::Prng;
+use super::rounds::print_anomalies;
+use super::testbed::{Testbed, find_disk_fault_line};
+use super::writer::WriterPool;
+use claviger_harness::connection::code_and_reason;
+use claviger_harness::disk::compile_preload_library;
+use claviger_harness::error::{ErrorContext, Result};
+use claviger_harness::narrator::print_line;
 use claviger_harness::process::LOOK_EVERY;
-use claviger_harness::tale::say;
-use claviger_harness::wire::refusal;
 use claviger_proto::v1::EncryptRequest;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -21,8 +21,8 @@ use std::time::{Duration, Instant};
 const FAIL_ONCE: &str = include_str!("fail_once.c");
 /// The node with the faulty disk.
 const VICTIM: u64 = 3;
-const NAMED_WITHIN: Duration = Duration::from_secs(30);
-const WRITING: Duration = Duration::from_millis(1_500);
+const REACTION_TIMEOUT: Duration = Duration::from_secs(30);
+const WRITE_PHASE: Duration = Duration::from_millis(1_500);
 /// Most bytes of tables that are flipped, one after another, until the node notices one.
 const TABLE_FLIPS_MAX: usize = 8;
 /// Length of a write that is torn, in bytes.
@@ -34,11 +34,11 @@ const LOG_BLOCK_BYTES: u64 = 32 << 10;
 const LOG_HEADER_BYTES: u64 = 7;
 const FIRST_FRAGMENT: u8 = 2;
 /// The first key of the first writer. It exists from the start.
-const WITNESS: &str = "tenants/default/keys/w1-1";
+const PROBE_KEY: &str = "tenants/default/keys/w1-1";
 
 /// What happens to the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Damage {
+pub enum DiskDamage {
     /// One sync fails with EIO. The next one would succeed.
     SyncFails,
     /// The file system is full for a while.
@@ -59,151 +59,155 @@ pub enum DamageTarget {
     /// Its list of files.
     Manifest,
     /// The watermarks, which record how far the log was durable.
-    Mark,
+    Watermark,
     /// The audit log.
-    Book,
+    AuditLog,
 }
 
-impl Damage {
+impl DiskDamage {
     /// All faults, in the order in which they are injected.
-    pub const ALL: [Damage; 8] = [
-        Damage::SyncFails,
-        Damage::Full,
-        Damage::Torn,
-        Damage::Flip(DamageTarget::Table),
-        Damage::Flip(DamageTarget::WriteAhead),
-        Damage::Flip(DamageTarget::Manifest),
-        Damage::Flip(DamageTarget::Mark),
-        Damage::Flip(DamageTarget::Book),
+    pub const ALL: [DiskDamage; 8] = [
+        DiskDamage::SyncFails,
+        DiskDamage::Full,
+        DiskDamage::Torn,
+        DiskDamage::Flip(DamageTarget::Table),
+        DiskDamage::Flip(DamageTarget::WriteAhead),
+        DiskDamage::Flip(DamageTarget::Manifest),
+        DiskDamage::Flip(DamageTarget::Watermark),
+        DiskDamage::Flip(DamageTarget::AuditLog),
     ];
 
-    fn name(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
-            Damage::SyncFails => "a sync that fails once",
-            Damage::Full => "a full disk, freed again",
-            Damage::Torn => "a last write that is torn at full length",
-            Damage::Flip(DamageTarget::Table) => "a flipped byte in a table (SST)",
-            Damage::Flip(DamageTarget::WriteAhead) => "a flipped byte in the write-ahead log",
-            Damage::Flip(DamageTarget::Manifest) => "a flipped byte in the MANIFEST",
-            Damage::Flip(DamageTarget::Mark) => "a flipped byte in the watermarks beside the tables",
-            Damage::Flip(DamageTarget::Book) => "a flipped byte in the audit log",
+            DiskDamage::SyncFails => "a sync that fails once",
+            DiskDamage::Full => "a full disk, freed again",
+            DiskDamage::Torn => "a last write that is torn at full length",
+            DiskDamage::Flip(DamageTarget::Table) => "a flipped byte in a table (SST)",
+            DiskDamage::Flip(DamageTarget::WriteAhead) => "a flipped byte in the write-ahead log",
+            DiskDamage::Flip(DamageTarget::Manifest) => "a flipped byte in the MANIFEST",
+            DiskDamage::Flip(DamageTarget::Watermark) => "a flipped byte in the watermarks beside the tables",
+            DiskDamage::Flip(DamageTarget::AuditLog) => "a flipped byte in the audit log",
         }
     }
 }
 
 /// Injects all faults into one cluster, one after another. Returns the anomalies.
-pub async fn all(lots: &mut Lots) -> Result<Vec<Wrong>> {
+pub async fn run_all(prng: &mut Prng) -> Result<Vec<PowerCutAnomaly>> {
     let mut flag = PathBuf::new();
-    let mut grounds = Grounds::init(lots, |cluster| {
+    let mut testbed = Testbed::init(prng, |cluster| {
         flag = cluster.folder.join("fail-once");
-        let library = compile(&cluster.folder, "fail_once", FAIL_ONCE)?;
+        let library = compile_preload_library(&cluster.folder, "fail_once", FAIL_ONCE)?;
         let node = cluster.node_mut(VICTIM)?;
         node.environment.push(("LD_PRELOAD".into(), library));
         node.environment.push(("CLAVIGER_FAIL_ONCE".into(), flag.to_string_lossy().into_owned()));
         Ok(())
     })
     .await?;
-    let mut wrongs = Vec::new();
-    for damage in Damage::ALL {
-        let (seen, bad) = match damage {
-            Damage::SyncFails => sync_fails(&mut grounds, &flag).await?,
-            Damage::Full => full(&mut grounds).await?,
-            Damage::Torn => torn(&mut grounds, lots).await?,
-            Damage::Flip(place) => flip(&mut grounds, place, lots).await?,
+    let mut anomalies = Vec::new();
+    for damage in DiskDamage::ALL {
+        let (observation, found) = match damage {
+            DiskDamage::SyncFails => inject_sync_failure(&mut testbed, &flag).await?,
+            DiskDamage::Full => inject_full_disk(&mut testbed).await?,
+            DiskDamage::Torn => inject_torn_write(&mut testbed, prng).await?,
+            DiskDamage::Flip(target) => inject_bit_flip(&mut testbed, target, prng).await?,
         };
-        say(format_args!("damage: {}: {seen}; {}", damage.name(), if bad.is_empty() { "good" } else { "NOT GOOD" }));
-        tell_wrongs(&bad);
-        let hopeless = !bad.is_empty();
-        wrongs.extend(bad);
-        if hopeless {
+        print_line(format_args!(
+            "damage: {}: {observation}; {}",
+            damage.description(),
+            if found.is_empty() { "good" } else { "NOT GOOD" }
+        ));
+        print_anomalies(&found);
+        let has_failed = !found.is_empty();
+        anomalies.extend(found);
+        if has_failed {
             break;
         }
     }
-    Ok(wrongs)
+    Ok(anomalies)
 }
 
 /// A description of what happened, and the anomalies.
-type Seen = (String, Vec<Wrong>);
+type DamageOutcome = (String, Vec<PowerCutAnomaly>);
 
-async fn writing(grounds: &mut Grounds) -> Result<Crew> {
-    let crew = grounds.write()?;
-    tokio::time::sleep(WRITING).await;
-    Ok(crew)
+async fn start_writing(testbed: &mut Testbed) -> Result<WriterPool> {
+    let writer_pool = testbed.start_writers()?;
+    tokio::time::sleep(WRITE_PHASE).await;
+    Ok(writer_pool)
 }
 
-async fn sync_fails(grounds: &mut Grounds, flag: &Path) -> Result<Seen> {
-    let crew = writing(grounds).await?;
-    fs::write(flag, b"").about("flag")?;
-    let ended = ends(grounds).await?;
-    grounds.rest(crew).await?;
-    let (seen, unnamed) = said_of(grounds, ended)?;
-    let mut wrongs = grounds.come_back(&[VICTIM]).await?.wrongs;
-    wrongs.extend(unnamed);
+async fn inject_sync_failure(testbed: &mut Testbed, flag: &Path) -> Result<DamageOutcome> {
+    let writer_pool = start_writing(testbed).await?;
+    fs::write(flag, b"").context("flag")?;
+    let ended = wait_for_exit(testbed).await?;
+    testbed.stop_writers(writer_pool).await?;
+    let (observation, unexplained) = describe_victim(testbed, ended)?;
+    let mut anomalies = testbed.restart_and_check(&[VICTIM]).await?.anomalies;
+    anomalies.extend(unexplained);
     if !ended {
-        wrongs.push(Wrong::Stuck("the node went on after a sync that failed".into()));
+        anomalies.push(PowerCutAnomaly::Stuck("the node went on after a sync that failed".into()));
     }
-    Ok((seen, wrongs))
+    Ok((observation, anomalies))
 }
 
-async fn full(grounds: &mut Grounds) -> Result<Seen> {
-    let crew = writing(grounds).await?;
-    grounds.volume(VICTIM)?.fill()?;
-    let refused = refuses(grounds).await?;
-    grounds.rest(crew).await?;
-    let ended = grounds.cluster.node_mut(VICTIM)?.has_ended()?;
-    let (seen, unnamed) =
-        if refused && !ended { ("refused as book_full".into(), None) } else { said_of(grounds, ended)? };
-    grounds.cluster.node_mut(VICTIM)?.kill()?;
-    grounds.volume(VICTIM)?.free()?;
-    let mut wrongs = grounds.come_back(&[VICTIM]).await?.wrongs;
-    wrongs.extend(unnamed);
+async fn inject_full_disk(testbed: &mut Testbed) -> Result<DamageOutcome> {
+    let writer_pool = start_writing(testbed).await?;
+    testbed.volume(VICTIM)?.fill()?;
+    let refused = wait_for_disk_full_refusal(testbed).await?;
+    testbed.stop_writers(writer_pool).await?;
+    let ended = testbed.cluster.node_mut(VICTIM)?.has_exited()?;
+    let (observation, unexplained) =
+        if refused && !ended { ("refused as book_full".into(), None) } else { describe_victim(testbed, ended)? };
+    testbed.cluster.node_mut(VICTIM)?.kill()?;
+    testbed.volume(VICTIM)?.free()?;
+    let mut anomalies = testbed.restart_and_check(&[VICTIM]).await?.anomalies;
+    anomalies.extend(unexplained);
     if !refused && !ended {
-        wrongs.push(Wrong::Stuck("the node went on with a full disk".into()));
+        anomalies.push(PowerCutAnomaly::Stuck("the node went on with a full disk".into()));
     }
-    Ok((seen, wrongs))
+    Ok((observation, anomalies))
 }
 
 /// A torn write was never acknowledged, so the node must restart without an error.
-async fn torn(grounds: &mut Grounds, lots: &mut Lots) -> Result<Seen> {
-    let crew = writing(grounds).await?;
-    grounds.rest(crew).await?;
-    grounds.cluster.node_mut(VICTIM)?.kill()?;
-    let file = newest_log(&grounds.cluster.node(VICTIM)?.settings.data.join("tables"))?;
-    let length = fs::metadata(&file).about(file.display())?.len();
-    let arrived = PAGE_BYTES * (1 + lots.below(TORN_BYTES / PAGE_BYTES - 1));
-    let mut log = OpenOptions::new().append(true).open(&file).about(file.display())?;
-    log.write_all(&half_written(length, arrived, lots)).and_then(|()| log.sync_all()).about(file.display())?;
-    let seen = format!("{arrived} of {TORN_BYTES} bytes arrived");
-    Ok((seen, grounds.come_back(&[VICTIM]).await?.wrongs))
+async fn inject_torn_write(testbed: &mut Testbed, prng: &mut Prng) -> Result<DamageOutcome> {
+    let writer_pool = start_writing(testbed).await?;
+    testbed.stop_writers(writer_pool).await?;
+    testbed.cluster.node_mut(VICTIM)?.kill()?;
+    let file = newest_wal_file(&testbed.cluster.node(VICTIM)?.settings.data.join("tables"))?;
+    let length = fs::metadata(&file).context(file.display())?.len();
+    let arrived = PAGE_BYTES * (1 + prng.below(TORN_BYTES / PAGE_BYTES - 1));
+    let mut log = OpenOptions::new().append(true).open(&file).context(file.display())?;
+    log.write_all(&torn_write_bytes(length, arrived, prng)).and_then(|()| log.sync_all()).context(file.display())?;
+    let observation = format!("{arrived} of {TORN_BYTES} bytes arrived");
+    Ok((observation, testbed.restart_and_check(&[VICTIM]).await?.anomalies))
 }
 
 /// The bytes of a torn write at the end of a log of this length. Only the first `arrived` bytes reached the disk: the
 /// first fragment, which runs to the end of a block (`db/log_format.h` of RocksDB). The rest is zeroes.
-fn half_written(length: u64, arrived: u64, lots: &mut Lots) -> Vec<u8> {
+fn torn_write_bytes(length: u64, arrived: u64, prng: &mut Prng) -> Vec<u8> {
     let room = LOG_BLOCK_BYTES - length % LOG_BLOCK_BYTES;
     let (padding, room) = if room <= LOG_HEADER_BYTES { (room, LOG_BLOCK_BYTES) } else { (0, room) };
     let content = u16::try_from(room - LOG_HEADER_BYTES).expect("shorter than a block");
     let mut write = vec![0; padding as usize];
-    write.extend((0..4).map(|_| lots.below(256) as u8));
+    write.extend((0..4).map(|_| prng.below(256) as u8));
     write.extend(content.to_le_bytes());
     write.push(FIRST_FRAGMENT);
-    write.extend((write.len() as u64..arrived).map(|_| lots.below(256) as u8));
+    write.extend((write.len() as u64..arrived).map(|_| prng.below(256) as u8));
     write.resize(TORN_BYTES as usize, 0);
     write
 }
 
 /// The write-ahead log that was written last.
-fn newest_log(tables: &Path) -> Result<PathBuf> {
-    let listed = fs::read_dir(tables).about(tables.display())?.filter_map(|entry| Some(entry.ok()?.path()));
+fn newest_wal_file(tables: &Path) -> Result<PathBuf> {
+    let listed = fs::read_dir(tables).context(tables.display())?.filter_map(|entry| Some(entry.ok()?.path()));
     let logs = listed.filter(|file| file.extension().is_some_and(|ending| ending == "log"));
-    logs.filter(|file| fs::metadata(file).is_ok_and(|m| m.len() > 0)).max().about("no write-ahead log")
+    logs.filter(|file| fs::metadata(file).is_ok_and(|m| m.len() > 0)).max().context("no write-ahead log")
 }
 
 /// Waits until the victim has exited. False after the timeout.
-async fn ends(grounds: &mut Grounds) -> Result<bool> {
-    let (started, node) = (Instant::now(), grounds.cluster.node_mut(VICTIM)?);
-    while !node.has_ended()? {
-        if started.elapsed() > NAMED_WITHIN {
+async fn wait_for_exit(testbed: &mut Testbed) -> Result<bool> {
+    let (started, node) = (Instant::now(), testbed.cluster.node_mut(VICTIM)?);
+    while !node.has_exited()? {
+        if started.elapsed() > REACTION_TIMEOUT {
             return Ok(false);
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -212,12 +216,13 @@ async fn ends(grounds: &mut Grounds) -> Result<bool> {
 }
 
 /// Waits until the victim refuses a call as `book_full`. False if it exits first, or after the timeout.
-async fn refuses(grounds: &mut Grounds) -> Result<bool> {
+async fn wait_for_disk_full_refusal(testbed: &mut Testbed) -> Result<bool> {
     let started = Instant::now();
-    while started.elapsed() < NAMED_WITHIN && !grounds.cluster.node_mut(VICTIM)?.has_ended()? {
-        let Ok(line) = grounds.cluster.line(VICTIM, &grounds.cluster.service).await else { continue };
-        let ask = EncryptRequest { name: WITNESS.into(), ..Default::default() };
-        if refusal(line.crypto().encrypt(ask).await).is_some_and(|(_, reason)| reason == "book_full") {
+    while started.elapsed() < REACTION_TIMEOUT && !testbed.cluster.node_mut(VICTIM)?.has_exited()? {
+        let Ok(connection) = testbed.cluster.connect(VICTIM, &testbed.cluster.service).await else { continue };
+        let request = EncryptRequest { name: PROBE_KEY.into(), ..Default::default() };
+        if code_and_reason(connection.crypto().encrypt(request).await).is_some_and(|(_, reason)| reason == "book_full")
+        {
             return Ok(true);
         }
     }
@@ -225,107 +230,122 @@ async fn refuses(grounds: &mut Grounds) -> Result<bool> {
 }
 
 /// Describes the victim's state and the cause in its log. Also returns an anomaly if it exited without logging a cause.
-fn said_of(grounds: &Grounds, ended: bool) -> Result<(String, Option<Wrong>)> {
-    let said = grounds.said(VICTIM)?;
-    let line = named(&said);
-    let unnamed = ended && line.is_none();
-    let seen =
+fn describe_victim(testbed: &Testbed, ended: bool) -> Result<(String, Option<PowerCutAnomaly>)> {
+    let log = testbed.log_since_start(VICTIM)?;
+    let line = find_disk_fault_line(&log);
+    let unexplained = ended && line.is_none();
+    let observation =
         format!("the node {}: {}", if ended { "ended" } else { "runs" }, line.unwrap_or("no known cause in its log"));
-    Ok((seen, unnamed.then(|| Wrong::Stuck("the node exited without logging a known cause".into()))))
+    Ok((
+        observation,
+        unexplained.then(|| PowerCutAnomaly::Stuck("the node exited without logging a known cause".into())),
+    ))
 }
 
 /// Flips one bit. In tables it flips further ones until the node notices, because a table may hold data that is no
 /// longer read.
-async fn flip(grounds: &mut Grounds, place: DamageTarget, lots: &mut Lots) -> Result<Seen> {
+async fn inject_bit_flip(testbed: &mut Testbed, target: DamageTarget, prng: &mut Prng) -> Result<DamageOutcome> {
     for _ in 1..TABLE_FLIPS_MAX {
-        let (seen, wrongs, noticed) = flip_once(grounds, place, lots).await?;
-        if noticed || !wrongs.is_empty() || place != DamageTarget::Table {
-            return Ok((seen, wrongs));
+        let (observation, anomalies, noticed) = flip_once(testbed, target, prng).await?;
+        if noticed || !anomalies.is_empty() || target != DamageTarget::Table {
+            return Ok((observation, anomalies));
         }
-        say(format_args!("damage: {seen}; another one"));
+        print_line(format_args!("damage: {observation}; another one"));
     }
-    let (seen, mut wrongs, noticed) = flip_once(grounds, place, lots).await?;
+    let (observation, mut anomalies, noticed) = flip_once(testbed, target, prng).await?;
     if !noticed {
-        wrongs.push(Wrong::Stuck(format!("{TABLE_FLIPS_MAX} flipped bytes in tables, and none was noticed")));
+        anomalies
+            .push(PowerCutAnomaly::Stuck(format!("{TABLE_FLIPS_MAX} flipped bytes in tables, and none was noticed")));
     }
-    Ok((seen, wrongs))
+    Ok((observation, anomalies))
 }
 
 /// Flips a bit while the node is down, starts the node, and flips the bit back if the node reported it. The last value
 /// is true if it did.
-async fn flip_once(grounds: &mut Grounds, place: DamageTarget, lots: &mut Lots) -> Result<(String, Vec<Wrong>, bool)> {
-    let crew = writing(grounds).await?;
-    grounds.rest(crew).await?;
-    grounds.cluster.node_mut(VICTIM)?.kill()?;
-    let file = place.file(&grounds.cluster.node(VICTIM)?.settings.data)?;
-    let offset = somewhere_early(&file, lots)?;
-    flip_at(&file, offset)?;
-    let verdict = grounds.come_back(&[VICTIM]).await?;
-    let shown = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let Some(name) = place.named(&verdict.wrongs) else {
-        let mut wrongs = place.unnamed(verdict.wrongs);
-        wrongs.extend(unflip(grounds, place, &file, offset).await?);
-        return Ok((format!("{shown} at {offset}: the node did not refuse"), wrongs, false));
+async fn flip_once(
+    testbed: &mut Testbed,
+    target: DamageTarget,
+    prng: &mut Prng,
+) -> Result<(String, Vec<PowerCutAnomaly>, bool)> {
+    let writer_pool = start_writing(testbed).await?;
+    testbed.stop_writers(writer_pool).await?;
+    testbed.cluster.node_mut(VICTIM)?.kill()?;
+    let file = target.largest_file(&testbed.cluster.node(VICTIM)?.settings.data)?;
+    let offset = random_early_offset(&file, prng)?;
+    flip_bit_at(&file, offset)?;
+    let verdict = testbed.restart_and_check(&[VICTIM]).await?;
+    let file_name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let Some(name) = target.find_damage_report(&verdict.anomalies) else {
+        let mut anomalies = target.add_anomaly_if_unnoticed(verdict.anomalies);
+        anomalies.extend(revert_table_flip(testbed, target, &file, offset).await?);
+        return Ok((format!("{file_name} at {offset}: the node did not refuse"), anomalies, false));
     };
-    let seen = format!("{shown} at {offset}: {name}");
-    grounds.cluster.node_mut(VICTIM)?.kill()?;
-    flip_at(&file, offset)?;
-    Ok((seen, grounds.come_back(&[VICTIM]).await?.wrongs, true))
+    let observation = format!("{file_name} at {offset}: {name}");
+    testbed.cluster.node_mut(VICTIM)?.kill()?;
+    flip_bit_at(&file, offset)?;
+    Ok((observation, testbed.restart_and_check(&[VICTIM]).await?.anomalies, true))
 }
 
 /// Reverts an unnoticed flip in a table, which might otherwise be noticed in place of the next one. The table may be
 /// gone.
-async fn unflip(grounds: &mut Grounds, place: DamageTarget, file: &Path, offset: u64) -> Result<Vec<Wrong>> {
-    if place != DamageTarget::Table {
+async fn revert_table_flip(
+    testbed: &mut Testbed,
+    target: DamageTarget,
+    file: &Path,
+    offset: u64,
+) -> Result<Vec<PowerCutAnomaly>> {
+    if target != DamageTarget::Table {
         return Ok(Vec::new());
     }
-    grounds.cluster.node_mut(VICTIM)?.kill()?;
+    testbed.cluster.node_mut(VICTIM)?.kill()?;
     if file.exists() {
-        flip_at(file, offset)?;
+        flip_bit_at(file, offset)?;
     }
-    Ok(grounds.come_back(&[VICTIM]).await?.wrongs)
+    Ok(testbed.restart_and_check(&[VICTIM]).await?.anomalies)
 }
 
 impl DamageTarget {
     /// The largest file of this kind, which holds the most data.
-    pub fn file(self, data: &Path) -> Result<PathBuf> {
-        let (folder, mine): (_, fn(&str) -> bool) = match self {
+    pub fn largest_file(self, data: &Path) -> Result<PathBuf> {
+        let (folder, is_match): (_, fn(&str) -> bool) = match self {
             DamageTarget::Table => ("tables", |name| name.ends_with(".sst")),
             DamageTarget::WriteAhead => ("tables", |name| name.ends_with(".log")),
             DamageTarget::Manifest => ("tables", |name| name.starts_with("MANIFEST-")),
-            DamageTarget::Mark => ("files", |name| name.starts_with("mark-")),
-            DamageTarget::Book => ("files", |name| name.starts_with("audit")),
+            DamageTarget::Watermark => ("files", |name| name.starts_with("mark-")),
+            DamageTarget::AuditLog => ("files", |name| name.starts_with("audit")),
         };
-        let listed = fs::read_dir(data.join(folder)).about(folder)?.filter_map(|entry| Some(entry.ok()?.path()));
-        let files = listed.filter(|file| file.file_name().is_some_and(|name| mine(&name.to_string_lossy())));
-        files.max_by_key(|file| fs::metadata(file).map_or(0, |m| m.len())).about(format!("no file for {self:?}"))
+        let listed = fs::read_dir(data.join(folder)).context(folder)?.filter_map(|entry| Some(entry.ok()?.path()));
+        let files = listed.filter(|file| file.file_name().is_some_and(|name| is_match(&name.to_string_lossy())));
+        files.max_by_key(|file| fs::metadata(file).map_or(0, |m| m.len())).context(format!("no file for {self:?}"))
     }
 
     /// Adds an anomaly if the node reported nothing. Tables are exempt, because they may hold data that is no longer
     /// read. All other files are read completely at each start.
-    fn unnamed(self, mut wrongs: Vec<Wrong>) -> Vec<Wrong> {
+    fn add_anomaly_if_unnoticed(self, mut anomalies: Vec<PowerCutAnomaly>) -> Vec<PowerCutAnomaly> {
         match self {
             DamageTarget::Table => {}
-            DamageTarget::WriteAhead | DamageTarget::Manifest | DamageTarget::Mark | DamageTarget::Book
-                if !wrongs.is_empty() => {}
-            DamageTarget::WriteAhead | DamageTarget::Manifest | DamageTarget::Mark | DamageTarget::Book => {
-                wrongs.push(Wrong::Stuck(format!("node {VICTIM} did not notice")));
+            DamageTarget::WriteAhead | DamageTarget::Manifest | DamageTarget::Watermark | DamageTarget::AuditLog
+                if !anomalies.is_empty() => {}
+            DamageTarget::WriteAhead | DamageTarget::Manifest | DamageTarget::Watermark | DamageTarget::AuditLog => {
+                anomalies.push(PowerCutAnomaly::Stuck(format!("node {VICTIM} did not notice")));
             }
         }
-        wrongs
+        anomalies
     }
 
     /// The message that reports the damage. None if there is none, or if there is a worse anomaly.
-    fn named(self, wrongs: &[Wrong]) -> Option<String> {
-        let book = format!("the audit log of node {VICTIM}");
-        let mine = |line: &str| self == DamageTarget::Book && line.starts_with(&book);
+    fn find_damage_report(self, anomalies: &[PowerCutAnomaly]) -> Option<String> {
+        let audit_log_prefix = format!("the audit log of node {VICTIM}");
+        let is_expected = |line: &str| self == DamageTarget::AuditLog && line.starts_with(&audit_log_prefix);
         let mut name = None;
-        for wrong in wrongs {
-            match wrong {
-                Wrong::Lost(_) => return None,
-                Wrong::Twisted(line) if !mine(line) => return None,
-                Wrong::Refused(line) | Wrong::Twisted(line) => name = name.or(Some(line.clone())),
-                Wrong::Stuck(_) => {}
+        for anomaly in anomalies {
+            match anomaly {
+                PowerCutAnomaly::Lost(_) => return None,
+                PowerCutAnomaly::Inconsistent(line) if !is_expected(line) => return None,
+                PowerCutAnomaly::DiskFaultReported(line) | PowerCutAnomaly::Inconsistent(line) => {
+                    name = name.or(Some(line.clone()))
+                }
+                PowerCutAnomaly::Stuck(_) => {}
             }
         }
         name
@@ -333,16 +353,16 @@ impl DamageTarget {
 }
 
 /// A random offset in the first half of a file.
-pub fn somewhere_early(file: &Path, lots: &mut Lots) -> Result<u64> {
-    let length = fs::metadata(file).about(file.display())?.len();
-    Ok(length / 8 + lots.below(length * 3 / 8))
+pub fn random_early_offset(file: &Path, prng: &mut Prng) -> Result<u64> {
+    let length = fs::metadata(file).context(file.display())?.len();
+    Ok(length / 8 + prng.below(length * 3 / 8))
 }
 
 /// Flips one bit. A second call restores it.
-pub fn flip_at(file: &Path, offset: u64) -> Result<()> {
-    let opened = OpenOptions::new().read(true).write(true).open(file).about(file.display())?;
+pub fn flip_bit_at(file: &Path, offset: u64) -> Result<()> {
+    let opened = OpenOptions::new().read(true).write(true).open(file).context(file.display())?;
     let mut byte = [0];
-    opened.read_exact_at(&mut byte, offset).about(file.display())?;
-    opened.write_all_at(&[byte[0] ^ 0x10], offset).about(file.display())?;
-    opened.sync_all().about(file.display())
+    opened.read_exact_at(&mut byte, offset).context(file.display())?;
+    opened.write_all_at(&[byte[0] ^ 0x10], offset).context(file.display())?;
+    opened.sync_all().context(file.display())
 }

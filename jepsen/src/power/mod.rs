@@ -7,25 +7,25 @@
 
 pub mod check;
 pub mod damage;
-pub mod grounds;
 pub mod history;
-pub mod liar;
-pub mod lots;
-pub mod rights;
+pub mod lying_disk;
+pub mod prerequisites;
+pub mod prng;
 pub mod rounds;
+pub mod testbed;
 pub mod volume;
 pub mod writer;
 
 use claviger_harness::error::Result;
-use claviger_harness::tale::say;
-use grounds::Grounds;
-use liar::Liar;
-use lots::Lots;
-use rounds::{draw, round};
+use claviger_harness::narrator::print_line;
+use lying_disk::LyingDisk;
+use prng::Prng;
+use rounds::{choose_victims, run_round};
+use testbed::Testbed;
 
 /// A part of the test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum PowerTestPart {
     /// Cuts under nodes with honest disks.
     Cuts,
     /// Cuts under nodes whose disks acknowledge writes before they are durable.
@@ -36,7 +36,7 @@ pub enum Part {
 
 /// The totals of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct PowerTestSummary {
     /// Power cuts under honest nodes.
     pub cuts: u64,
     /// Anomalies found, plus lying disks that were not detected.
@@ -44,45 +44,45 @@ pub struct Tally {
 }
 
 /// Runs these parts. Each starts its own generator from the seed, so a part makes the same choices when it runs alone.
-pub async fn run(seed: u64, cuts: u64, parts: &[Part]) -> Result<Tally> {
-    let mut tally = Tally::default();
+pub async fn run(seed: u64, cuts: u64, parts: &[PowerTestPart]) -> Result<PowerTestSummary> {
+    let mut summary = PowerTestSummary::default();
     for part in parts {
-        let mut lots = Lots::new(seed);
+        let mut prng = Prng::new(seed);
         match part {
-            Part::Cuts => honest(seed, cuts, &mut lots, &mut tally).await?,
-            Part::Liars => liars(&mut lots, &mut tally).await?,
-            Part::Damage => tally.violations += damage::all(&mut lots).await?.len() as u64,
+            PowerTestPart::Cuts => run_honest_cuts(seed, cuts, &mut prng, &mut summary).await?,
+            PowerTestPart::Liars => run_lying_disk_cuts(&mut prng, &mut summary).await?,
+            PowerTestPart::Damage => summary.violations += damage::run_all(&mut prng).await?.len() as u64,
         }
     }
-    Ok(tally)
+    Ok(summary)
 }
 
-async fn honest(seed: u64, cuts: u64, lots: &mut Lots, tally: &mut Tally) -> Result<()> {
-    let mut grounds = Grounds::init(lots, |_| Ok(())).await?;
+async fn run_honest_cuts(seed: u64, cuts: u64, prng: &mut Prng, summary: &mut PowerTestSummary) -> Result<()> {
+    let mut testbed = Testbed::init(prng, |_| Ok(())).await?;
     let (mut acknowledged, mut failed) = (0, 0);
     for number in 1..=cuts {
-        let victims = draw(lots);
-        let round = round(&mut grounds, victims, lots).await?;
-        round.tell(number);
-        tally.cuts += 1;
+        let victims = choose_victims(prng);
+        let round = run_round(&mut testbed, victims, prng).await?;
+        round.print(number);
+        summary.cuts += 1;
         (acknowledged, failed) = (acknowledged + round.acknowledged, failed + round.failed);
-        if !round.verdict.wrongs.is_empty() {
-            tally.violations += round.verdict.wrongs.len() as u64;
+        if !round.verdict.anomalies.is_empty() {
+            summary.violations += round.verdict.anomalies.len() as u64;
             let evidence = std::env::temp_dir().join(format!("claviger-powercut-evidence-{seed}-{number}"));
-            grounds.save_evidence(&evidence)?;
-            say(format_args!("         logs and data of the nodes: {}", evidence.display()));
-            grounds = Grounds::init(lots, |_| Ok(())).await?;
+            testbed.save_evidence(&evidence)?;
+            print_line(format_args!("         logs and data of the nodes: {}", evidence.display()));
+            testbed = Testbed::init(prng, |_| Ok(())).await?;
         }
     }
-    say(format_args!("honest nodes: {cuts} cuts, {acknowledged} calls acknowledged, {failed} failed"));
+    print_line(format_args!("honest nodes: {cuts} cuts, {acknowledged} calls acknowledged, {failed} failed"));
     Ok(())
 }
 
-async fn liars(lots: &mut Lots, tally: &mut Tally) -> Result<()> {
-    for liar in Liar::ALL {
-        say(format_args!("now {}, a majority cut each time; NOT GOOD is expected", liar.name()));
-        if liar.hunt(lots).await?.is_none() {
-            tally.violations += 1;
+async fn run_lying_disk_cuts(prng: &mut Prng, summary: &mut PowerTestSummary) -> Result<()> {
+    for liar in LyingDisk::ALL {
+        print_line(format_args!("now {}, a majority cut each time; NOT GOOD is expected", liar.description()));
+        if liar.cut_until_detected(prng).await?.is_none() {
+            summary.violations += 1;
         }
     }
     Ok(())

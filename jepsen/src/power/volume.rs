@@ -1,8 +1,8 @@
 //! A disk that can lose power: ext4 in a file behind a loop device. A cut is ext4's SHUTDOWN ioctl without a journal
 //! flush. After it nothing reaches the file, and unsynced data is gone at the next mount.
 
-use super::rights::search_path;
-use claviger_harness::error::{About, HarnessError, Result};
+use super::prerequisites::search_path;
+use claviger_harness::error::{ErrorContext, HarnessError, Result};
 use claviger_harness::folder::Folder;
 use claviger_harness::pki::path;
 use rustix::fs::FallocateFlags;
@@ -38,9 +38,9 @@ impl Volume {
 
     /// Creates one in the file `image`, and mounts it at `point`.
     pub fn create_at(image: PathBuf, point: PathBuf, megabytes: u64) -> Result<Volume> {
-        fs::create_dir_all(&point).about(point.display())?;
-        File::create(&image).and_then(|file| file.set_len(megabytes << 20)).about(image.display())?;
-        must(Command::new("mkfs.ext4").args(["-q", "-F", path(&image)]))?;
+        fs::create_dir_all(&point).context(point.display())?;
+        File::create(&image).and_then(|file| file.set_len(megabytes << 20)).context(image.display())?;
+        run_command(Command::new("mkfs.ext4").args(["-q", "-F", path(&image)]))?;
         let volume = Volume { image, point };
         volume.mount()?;
         Ok(volume)
@@ -53,14 +53,14 @@ impl Volume {
 
     /// Mounts it; ext4 replays its journal.
     pub fn mount(&self) -> Result<()> {
-        must(Command::new("mount").args(["-t", "ext4", "-o", "loop", path(&self.image), path(&self.point)]))
+        run_command(Command::new("mount").args(["-t", "ext4", "-o", "loop", path(&self.image), path(&self.point)]))
     }
 
     /// Unmounts it. Retries while it is still in use.
     pub fn unmount(&self) -> Result<()> {
         let started = Instant::now();
         loop {
-            let unmounted = must(Command::new("umount").arg(&self.point));
+            let unmounted = run_command(Command::new("umount").arg(&self.point));
             if unmounted.is_ok() || started.elapsed() > FREE_WITHIN {
                 return unmounted;
             }
@@ -69,14 +69,14 @@ impl Volume {
     }
 
     /// Flushes all writes so far to the disk, as the kernel does by itself after some seconds.
-    pub fn settle(&self) -> Result<()> {
-        let root = File::open(&self.point).about(self.point.display())?;
-        rustix::fs::syncfs(root).about("syncfs")
+    pub fn sync_all(&self) -> Result<()> {
+        let root = File::open(&self.point).context(self.point.display())?;
+        rustix::fs::syncfs(root).context("syncfs")
     }
 
     /// Fills all free space with a ballast file.
     pub fn fill(&self) -> Result<()> {
-        let mut ballast = File::create(self.ballast()).about("ballast")?;
+        let mut ballast = File::create(self.ballast_path()).context("ballast")?;
         // Allocating is much faster than writing. It fails too, when it has taken nearly all blocks.
         rustix::fs::fallocate(&ballast, FallocateFlags::empty(), 0, fs::metadata(&self.image)?.len()).ok();
         ballast.seek(SeekFrom::End(0))?;
@@ -88,10 +88,10 @@ impl Volume {
 
     /// Removes the ballast file.
     pub fn free(&self) -> Result<()> {
-        fs::remove_file(self.ballast()).about("ballast")
+        fs::remove_file(self.ballast_path()).context("ballast")
     }
 
-    fn ballast(&self) -> PathBuf {
+    fn ballast_path(&self) -> PathBuf {
         self.point.join("ballast")
     }
 }
@@ -99,13 +99,13 @@ impl Volume {
 impl Drop for Volume {
     fn drop(&mut self) {
         // The folder's cleanup may have unmounted it already, or may still do so. So an error is ignored.
-        must(Command::new("umount").arg(&self.point)).ok();
+        run_command(Command::new("umount").arg(&self.point)).ok();
     }
 }
 
 /// Cuts the power of these volumes as simultaneously as threads allow.
-pub fn cut(volumes: &[&Volume]) -> Result<()> {
-    let roots = volumes.iter().map(|v| File::open(&v.point).about(v.point.display())).collect::<Result<Vec<_>>>()?;
+pub fn cut_power(volumes: &[&Volume]) -> Result<()> {
+    let roots = volumes.iter().map(|v| File::open(&v.point).context(v.point.display())).collect::<Result<Vec<_>>>()?;
     let start = Barrier::new(roots.len());
     let cut = |root: &File| {
         start.wait();
@@ -122,15 +122,15 @@ pub fn cut(volumes: &[&Volume]) -> Result<()> {
 fn shut_down(root: &File) -> Result<()> {
     // SAFETY: the opcode takes a pointer to one u32, which the kernel reads and does not keep.
     let done = unsafe { ioctl(root, Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) };
-    done.about("the SHUTDOWN ioctl")
+    done.context("the SHUTDOWN ioctl")
 }
 
-fn must(command: &mut Command) -> Result<()> {
-    let ran =
-        command.env("PATH", search_path()).stdin(Stdio::null()).output().about(command.get_program().display())?;
-    if ran.status.success() {
+fn run_command(command: &mut Command) -> Result<()> {
+    let output =
+        command.env("PATH", search_path()).stdin(Stdio::null()).output().context(command.get_program().display())?;
+    if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&ran.stderr);
-    Err(HarnessError::new(format!("{}: {}", command.get_program().display(), said.trim())))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(HarnessError::new(format!("{}: {}", command.get_program().display(), stderr.trim())))
 }

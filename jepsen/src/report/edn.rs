@@ -24,14 +24,14 @@ pub fn format_edn(history: &History) -> String {
         events.extend(format_call(call, process));
     }
     for fault in &history.faults {
-        let value = quote(&format!("{}: {}", fault.nemesis, fault.description));
+        let value = quote_edn_string(&format!("{}: {}", fault.nemesis, fault.description));
         for (time, f) in [(fault.began, "start"), (fault.healed, "stop")] {
             events.push((time, format!(":type :info, :process :nemesis, :f :{f}, :value {value}")));
         }
     }
     events.sort_by_key(|(time, _)| *time);
     let line = |(index, (time, fields)): (usize, &(Nanos, String))| {
-        format!("{{:index {index}, :time {}, {fields}}}\n", time.saturating_sub(history.start()))
+        format!("{{:index {index}, :time {}, {fields}}}\n", time.saturating_sub(history.start_time()))
     };
     events.iter().enumerate().map(line).collect()
 }
@@ -42,7 +42,8 @@ fn format_call(call: &Call, process: usize) -> [(Nanos, String); 2] {
     common.extend(call.node.map(|node| format!(", :node {node}")));
     common.extend(call.request.map(|request| format!(", :request-id {request}")));
     common.extend((call.allow_stale_ms > 0).then(|| format!(", :allow-stale-ms {}", call.allow_stale_ms)));
-    let event = |kind: &str, value: &str| format!(":type :{kind}, {common}, :value [{} {value}]", quote(&call.key));
+    let event =
+        |kind: &str, value: &str| format!(":type :{kind}, {common}, :value [{} {value}]", quote_edn_string(&call.key));
 
     let sets_label = matches!(call.operation, Operation::CreateKey | Operation::UpdateKey);
     let argument = if sets_label { format!("{{:label {}}}", call.label) } else { "nil".into() };
@@ -55,14 +56,16 @@ fn format_call(call: &Call, process: usize) -> [(Nanos, String); 2] {
     };
     let completion = match call.outcome {
         Outcome::Ok => format!("{}, :revision {}", event("ok", &result), call.revision),
-        Outcome::Refused | Outcome::Failed => format!("{}, :error {}", event("fail", &argument), quote(&call.reason)),
-        Outcome::Unknown => format!("{}, :error {}", event("info", &argument), quote(&call.reason)),
+        Outcome::Refused | Outcome::Failed => {
+            format!("{}, :error {}", event("fail", &argument), quote_edn_string(&call.reason))
+        }
+        Outcome::Unknown => format!("{}, :error {}", event("info", &argument), quote_edn_string(&call.reason)),
     };
     [(call.began, event("invoke", &argument)), (call.ended, completion)]
 }
 
 /// EDN's strings have JSON's escapes.
-fn quote(text: &str) -> String {
+fn quote_edn_string(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 

@@ -40,7 +40,7 @@ struct Timeline<'a> {
 }
 
 pub fn draw_timeline(history: &History, verdict: &Verdict) -> String {
-    let duration = (history.end() - history.start()).max(SECOND);
+    let duration = (history.end_time() - history.start_time()).max(SECOND);
     let plot_width = ((duration / SECOND) as i64 * WIDTH_PER_SECOND).max(PLOT_WIDTH_MIN);
     let timeline = Timeline { history, plot_width, duration };
     let mut nodes = node_spans(history);
@@ -77,7 +77,7 @@ pub fn draw_timeline(history: &History, verdict: &Verdict) -> String {
 
 impl Timeline<'_> {
     fn x(&self, time: Nanos) -> i64 {
-        let elapsed = time.saturating_sub(self.history.start()).min(self.duration);
+        let elapsed = time.saturating_sub(self.history.start_time()).min(self.duration);
         LEFT + (elapsed as f64 / self.duration as f64 * self.plot_width as f64).round() as i64
     }
 
@@ -116,7 +116,7 @@ impl Timeline<'_> {
             }
             text x="12" y=(PLOT_TOP + 20) font-weight="bold" { "latency" }
             @for second in (0..=seconds).step_by(if seconds > 90 { 20 } else { 5 }) {
-                @let x = self.x(self.history.start() + second * SECOND);
+                @let x = self.x(self.history.start_time() + second * SECOND);
                 path d={ "M" (x) " " (PLOT_BOTTOM) "v4" } stroke="#555" {}
                 text x=(x) y=(PLOT_BOTTOM + 16) text-anchor="middle" { (second) " s" }
             }

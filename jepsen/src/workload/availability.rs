@@ -1,9 +1,9 @@
 //! The workload `availability`: steady calls with the Rust library and the command line. `python/clients.py` has the others.
 
 use super::PLAINTEXT;
-use super::context::{Answer, Context, Failure, classify, key_name, update_request};
+use super::context::{Answer, CallFailure, WorkloadContext, classify_client_result, key_name, update_key_request};
 use crate::history::{Call, ClientKind, Operation, Outcome};
-use claviger_harness::{About, Result};
+use claviger_harness::{ErrorContext, Result};
 use std::io::Write;
 
 /// A measured gap can be one period shorter than the real one. The tightest bound is 500 ms.
@@ -12,7 +12,7 @@ const WRITE_PERIOD_MS: u64 = 300;
 /// Starting a process and a TLS connection costs as much as many calls.
 const COMMAND_PERIOD_MS: u64 = 1_500;
 
-pub async fn run(context: &Context) -> Result<()> {
+pub async fn run(context: &WorkloadContext) -> Result<()> {
     tokio::try_join!(encrypt_with_library(context), write_with_library(context), encrypt_with_command(context))?;
     Ok(())
 }
@@ -22,45 +22,45 @@ pub fn writer_key(host: &str) -> String {
     format!("writer-{host}")
 }
 
-async fn encrypt_with_library(context: &Context) -> Result<()> {
-    let client = context.library(&context.run.services[0], &context.all_addresses())?;
-    let mut pace = context.pace(ENCRYPT_PERIOD_MS);
-    while pace.tick().await {
-        let call = context.begin(ClientKind::LibraryEncrypt, Operation::Encrypt, "library");
-        let result = classify(client.encrypt(&key_name(&call.key), PLAINTEXT, &[]).await);
-        context.finish(call, result)?;
+async fn encrypt_with_library(context: &WorkloadContext) -> Result<()> {
+    let client = context.library_client(&context.run.services[0], &context.all_addresses())?;
+    let mut ticker = context.ticker(ENCRYPT_PERIOD_MS);
+    while ticker.tick().await {
+        let call = context.begin_call(ClientKind::LibraryEncrypt, Operation::Encrypt, "library");
+        let result = classify_client_result(client.encrypt(&key_name(&call.key), PLAINTEXT, &[]).await);
+        context.finish_call(call, result)?;
     }
     Ok(())
 }
 
-async fn write_with_library(context: &Context) -> Result<()> {
-    let client = context.library(&context.run.administrator, &context.all_addresses())?;
+async fn write_with_library(context: &WorkloadContext) -> Result<()> {
+    let client = context.library_client(&context.run.administrator, &context.all_addresses())?;
     let (key, mut label) = (writer_key(&context.host.name), 0);
-    let mut pace = context.pace(WRITE_PERIOD_MS);
-    while pace.tick().await {
+    let mut ticker = context.ticker(WRITE_PERIOD_MS);
+    while ticker.tick().await {
         label += 1;
-        let call = Call { label, ..context.begin(ClientKind::LibraryWrite, Operation::UpdateKey, &key) };
-        context.finish(call, classify(client.update_key(update_request(&key, label)).await))?;
+        let call = Call { label, ..context.begin_call(ClientKind::LibraryWrite, Operation::UpdateKey, &key) };
+        context.finish_call(call, classify_client_result(client.update_key(update_key_request(&key, label)).await))?;
     }
     Ok(())
 }
 
-async fn encrypt_with_command(context: &Context) -> Result<()> {
-    let mut pace = context.scaled_pace(COMMAND_PERIOD_MS);
-    while pace.tick().await {
+async fn encrypt_with_command(context: &WorkloadContext) -> Result<()> {
+    let mut ticker = context.scaled_ticker(COMMAND_PERIOD_MS);
+    while ticker.tick().await {
         let (stdin, mut plaintext) = std::io::pipe()?;
         plaintext.write_all(PLAINTEXT.as_bytes())?;
         drop(plaintext);
-        let call = context.begin(ClientKind::Command, Operation::Encrypt, "command");
-        let mut command = context.claviger(&context.run.services[0], &context.all_addresses());
-        let output = command.args(["encrypt", "--key", &call.key]).stdin(stdin).output().await.about("claviger")?;
+        let call = context.begin_call(ClientKind::Command, Operation::Encrypt, "command");
+        let mut command = context.cli_command(&context.run.services[0], &context.all_addresses());
+        let output = command.args(["encrypt", "--key", &call.key]).stdin(stdin).output().await.context("claviger")?;
         let result = if output.status.success() {
             Ok(Answer { ciphertext: hex::encode(output.stdout), ..Answer::default() })
         } else {
             let reason = String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or_default().into();
-            Err(Failure { outcome: Outcome::Failed, reason })
+            Err(CallFailure { outcome: Outcome::Failed, reason })
         };
-        context.finish(call, result)?;
+        context.finish_call(call, result)?;
     }
     Ok(())
 }

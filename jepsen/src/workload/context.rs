@@ -1,9 +1,9 @@
 //! What the workloads of one process share: the run, the history's files, tickers, and the ways to call the cluster.
 
 use crate::history::{CALLS_FILE, Call, ClientKind, KeyState, OBSERVATIONS_FILE, Observation, Operation, Outcome};
-use crate::run_folder::{Host, Identity, Node, NodeRole, Run, now};
+use crate::run_folder::{CallerCredentials, Host, LabNode, NodeRole, Run, now};
 use claviger_client::{Client, Config, Error, Files, v1};
-use claviger_harness::{About, Result};
+use claviger_harness::{ErrorContext, Result};
 use serde::Serialize;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -15,7 +15,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 
 const LABEL_NAME: &str = "n";
 
-pub struct Context {
+pub struct WorkloadContext {
     pub run: Run,
     pub host: Host,
     calls: File,
@@ -23,13 +23,13 @@ pub struct Context {
     stopping: Arc<AtomicBool>,
 }
 
-impl Context {
-    pub fn new(run: Run, host: &str) -> Result<Context> {
+impl WorkloadContext {
+    pub fn new(run: Run, host: &str) -> Result<WorkloadContext> {
         let found = run.clients.iter().chain([&run.observer]).find(|other| other.name == host).cloned();
-        let host = found.about(format!("the run has no host {host}"))?;
-        let open = |name: &str| OpenOptions::new().create(true).append(true).open(run.folder.join(name)).about(name);
+        let host = found.context(format!("the run has no host {host}"))?;
+        let open = |name: &str| OpenOptions::new().create(true).append(true).open(run.folder.join(name)).context(name);
         let (calls, observations) = (open(CALLS_FILE)?, open(OBSERVATIONS_FILE)?);
-        Ok(Context { run, host, calls, observations, stopping: Arc::default() })
+        Ok(WorkloadContext { run, host, calls, observations, stopping: Arc::default() })
     }
 
     pub fn stop_when_stdin_closes(&self) {
@@ -41,45 +41,45 @@ impl Context {
         });
     }
 
-    pub fn pace(&self, period_ms: u64) -> Pace {
+    pub fn ticker(&self, period_ms: u64) -> Ticker {
         let mut interval = tokio::time::interval(Duration::from_millis(period_ms));
         interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        Pace { interval, stopping: self.stopping.clone() }
+        Ticker { interval, stopping: self.stopping.clone() }
     }
 
     /// A ticker whose period is `period_ms` with three nodes, and longer with more. Each node applies each change, so
     /// this keeps the load even.
-    pub fn scaled_pace(&self, period_ms: u64) -> Pace {
+    pub fn scaled_ticker(&self, period_ms: u64) -> Ticker {
         let members = self.run.nodes.iter().filter(|node| node.initial_role != NodeRole::Spare).count() as u64;
-        self.pace(period_ms * members.max(3) / 3)
+        self.ticker(period_ms * members.max(3) / 3)
     }
 
     /// A call that begins now.
-    pub fn begin(&self, client: ClientKind, operation: Operation, key: &str) -> Call {
+    pub fn begin_call(&self, client: ClientKind, operation: Operation, key: &str) -> Call {
         Call { client, host: self.host.name.clone(), began: now(), operation, key: key.into(), ..Call::default() }
     }
 
     /// Records a call that ends now.
-    pub fn finish(&self, mut call: Call, result: Result<Answer, Failure>) -> Result<Call> {
+    pub fn finish_call(&self, mut call: Call, result: Result<Answer, CallFailure>) -> Result<Call> {
         call.ended = now();
         match result {
             Ok(Answer { revision, state, version, ciphertext }) => {
                 call = Call { revision, state, version, ciphertext, ..call };
             }
-            Err(Failure { outcome: Outcome::Unknown, reason }) if !call.operation.is_change() => {
+            Err(CallFailure { outcome: Outcome::Unknown, reason }) if !call.operation.is_change() => {
                 call = Call { outcome: Outcome::Failed, reason, ..call };
             }
-            Err(Failure { outcome, reason }) => call = Call { outcome, reason, ..call },
+            Err(CallFailure { outcome, reason }) => call = Call { outcome, reason, ..call },
         }
-        append_line(&self.calls, &call).about(CALLS_FILE)?;
+        append_json_line(&self.calls, &call).context(CALLS_FILE)?;
         Ok(call)
     }
 
     pub fn record_observation(&self, observation: &Observation) -> Result<()> {
-        append_line(&self.observations, observation).about(OBSERVATIONS_FILE)
+        append_json_line(&self.observations, observation).context(OBSERVATIONS_FILE)
     }
 
-    pub fn address(&self, node: &Node) -> String {
+    pub fn grpc_address(&self, node: &LabNode) -> String {
         format!("{}:{}", node.host.ip, self.run.ports.grpc)
     }
 
@@ -87,19 +87,19 @@ impl Context {
     pub fn all_addresses(&self) -> String {
         let list = |near: bool| {
             let nodes = self.run.nodes.iter().filter(|node| (node.host.region == self.host.region) == near);
-            nodes.map(|node| self.address(node)).collect::<Vec<_>>().join(",")
+            nodes.map(|node| self.grpc_address(node)).collect::<Vec<_>>().join(",")
         };
         [list(true), list(false)].join(";").trim_matches(';').into()
     }
 
     /// The Rust library with its default settings.
-    pub fn library(&self, identity: &Identity, addresses: &str) -> Result<Client> {
+    pub fn library_client(&self, identity: &CallerCredentials, addresses: &str) -> Result<Client> {
         let files = Files { ca: self.run.ca.clone(), cert: identity.cert.clone(), key: identity.key.clone() };
-        Ok(Client::new(&Config::new(addresses.parse().about(addresses)?, files))?)
+        Ok(Client::new(&Config::new(addresses.parse().context(addresses)?, files))?)
     }
 
     /// The command line with its default settings.
-    pub fn claviger(&self, identity: &Identity, addresses: &str) -> tokio::process::Command {
+    pub fn cli_command(&self, identity: &CallerCredentials, addresses: &str) -> tokio::process::Command {
         let mut command = tokio::process::Command::new(&self.run.programs.claviger);
         command.env_clear().env("HOME", self.run.folder.join("home")).env("CLAVIGER_ADDR", addresses);
         command.env("CLAVIGER_CA", &self.run.ca).env("CLAVIGER_CERT", &identity.cert);
@@ -109,16 +109,16 @@ impl Context {
 }
 
 /// Appends `value` as one JSON line with a single `write`, so that the lines of several processes do not mix.
-pub fn append_line(mut file: &File, value: &impl Serialize) -> Result<()> {
+pub fn append_json_line(mut file: &File, value: &impl Serialize) -> Result<()> {
     Ok(file.write_all((serde_json::to_string(value)? + "\n").as_bytes())?)
 }
 
-pub struct Pace {
+pub struct Ticker {
     interval: Interval,
     stopping: Arc<AtomicBool>,
 }
 
-impl Pace {
+impl Ticker {
     /// Waits for the next period. False once the workloads stop.
     pub async fn tick(&mut self) -> bool {
         self.interval.tick().await;
@@ -160,17 +160,17 @@ impl From<v1::EncryptResponse> for Answer {
     }
 }
 
-pub struct Failure {
+pub struct CallFailure {
     pub outcome: Outcome,
     pub reason: String,
 }
 
 /// The result of a call through the library, in the history's terms.
-pub fn classify(result: Result<impl Into<Answer>, Error>) -> Result<Answer, Failure> {
+pub fn classify_client_result(result: Result<impl Into<Answer>, Error>) -> Result<Answer, CallFailure> {
     result.map(Into::into).map_err(|error| match error {
-        Error::Refused { reason, .. } => Failure { outcome: Outcome::Refused, reason },
-        Error::Unavailable { why, .. } => Failure { outcome: Outcome::Unknown, reason: format!("{why:?}") },
-        other => Failure { outcome: Outcome::Unknown, reason: other.to_string() },
+        Error::Refused { reason, .. } => CallFailure { outcome: Outcome::Refused, reason },
+        Error::Unavailable { why, .. } => CallFailure { outcome: Outcome::Unknown, reason: format!("{why:?}") },
+        other => CallFailure { outcome: Outcome::Unknown, reason: other.to_string() },
     })
 }
 
@@ -189,12 +189,12 @@ pub fn key_state(key: &v1::Key) -> KeyState {
     KeyState { enabled, primary: key.primary_version, label, revision: key.revision }
 }
 
-pub fn create_request(key: &str, label: u32) -> v1::CreateKeyRequest {
+pub fn create_key_request(key: &str, label: u32) -> v1::CreateKeyRequest {
     let labels = [(LABEL_NAME.into(), label.to_string())].into();
     v1::CreateKeyRequest { name: key_name(key), labels, ..Default::default() }
 }
 
-pub fn update_request(key: &str, label: u32) -> v1::UpdateKeyRequest {
+pub fn update_key_request(key: &str, label: u32) -> v1::UpdateKeyRequest {
     let labels = Some(v1::Labels { labels: [(LABEL_NAME.into(), label.to_string())].into() });
     v1::UpdateKeyRequest { name: key_name(key), labels, ..Default::default() }
 }

@@ -12,8 +12,8 @@ mod setup;
 mod truth;
 
 use crate::run_folder::{Host, Run};
-use claviger_harness::{About, HarnessError, Result};
-use context::Context;
+use claviger_harness::{ErrorContext, HarnessError, Result};
+use context::WorkloadContext;
 use futures_util::future::{LocalBoxFuture, try_join_all};
 use serde::{Deserialize, Serialize};
 use std::fs::OpenOptions;
@@ -47,27 +47,27 @@ pub enum Workload {
 /// The arguments of the hidden verb `jepsen client`.
 #[derive(Debug, clap::Args)]
 pub struct ClientArgs {
-    task: Task,
+    task: ClientTask,
     folder: PathBuf,
     host: String,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Task {
+enum ClientTask {
     Setup,
     Workloads,
     FinalState,
 }
 
 /// The running processes. Dropping this tells them to stop.
-pub struct Workloads {
+pub struct RunningWorkloads {
     processes: Vec<(String, Child)>,
 }
 
 /// Creates keys and roles, then starts the chosen workloads.
-pub fn start(run: &Run) -> Result<Workloads> {
+pub fn start(run: &Run) -> Result<RunningWorkloads> {
     run_task(run, "setup")?;
-    let mut workloads = Workloads { processes: Vec::new() };
+    let mut workloads = RunningWorkloads { processes: Vec::new() };
     for host in run.clients.iter().chain([&run.observer]) {
         workloads.spawn(run, format!("the clients on {}", host.name), task_command(run, host, "workloads"))?;
     }
@@ -86,10 +86,11 @@ pub fn start(run: &Run) -> Result<Workloads> {
     Ok(workloads)
 }
 
-impl Workloads {
+impl RunningWorkloads {
     fn spawn(&mut self, run: &Run, name: String, mut command: Command) -> Result<()> {
-        let log = OpenOptions::new().create(true).append(true).open(run.folder.join(CLIENTS_LOG)).about(CLIENTS_LOG)?;
-        let child = command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn().about(&name)?;
+        let log =
+            OpenOptions::new().create(true).append(true).open(run.folder.join(CLIENTS_LOG)).context(CLIENTS_LOG)?;
+        let child = command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn().context(&name)?;
         self.processes.push((name, child));
         Ok(())
     }
@@ -99,7 +100,7 @@ impl Workloads {
         self.processes.iter_mut().for_each(|(_, child)| drop(child.stdin.take()));
         let mut failures = Vec::new();
         for (name, child) in &mut self.processes {
-            let status = child.wait().about(&name)?;
+            let status = child.wait().context(&name)?;
             if !status.success() {
                 failures.push(format!("{name} ended with {status}"));
             }
@@ -118,17 +119,17 @@ pub fn read_final_state(run: &Run) -> Result<()> {
 
 /// The body of `jepsen client`.
 pub fn run_client(args: ClientArgs) -> Result<()> {
-    let context = Context::new(Run::read(&args.folder)?, &args.host)?;
+    let context = WorkloadContext::new(Run::read(&args.folder)?, &args.host)?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         match args.task {
-            Task::Setup => setup::create_keys_and_roles(&context).await,
-            Task::Workloads => run_workloads(&context).await,
-            Task::FinalState => final_state::write(&context).await,
+            ClientTask::Setup => setup::create_keys_and_roles(&context).await,
+            ClientTask::Workloads => run_workloads(&context).await,
+            ClientTask::FinalState => final_state::collect_and_write(&context).await,
         }
     })
 }
 
-async fn run_workloads(context: &Context) -> Result<()> {
+async fn run_workloads(context: &WorkloadContext) -> Result<()> {
     context.stop_when_stdin_closes();
     let is_observer = context.host.name == context.run.observer.name;
     let is_first_client = context.run.clients.first().is_some_and(|host| host.name == context.host.name);
@@ -151,7 +152,7 @@ async fn run_workloads(context: &Context) -> Result<()> {
 }
 
 fn run_task(run: &Run, task: &str) -> Result<()> {
-    let output = task_command(run, &run.observer, task).stdin(Stdio::null()).output().about(task)?;
+    let output = task_command(run, &run.observer, task).stdin(Stdio::null()).output().context(task)?;
     if output.status.success() {
         return Ok(());
     }

@@ -1,12 +1,12 @@
 //! Calls to one node, without retries and without `min_revision`: the history shows what that node says by itself.
 
 use super::PLAINTEXT;
-use super::context::{Answer, Context, Failure, create_request, key_name, update_request};
+use super::context::{Answer, CallFailure, WorkloadContext, create_key_request, key_name, update_key_request};
 use crate::history::{Call, Operation, Outcome};
-use crate::run_folder::{Identity, Node, NodeId, Run};
+use crate::run_folder::{CallerCredentials, LabNode, NodeId, Run};
 use bytes::Bytes;
-use claviger_harness::wire::{reason, within};
-use claviger_harness::{About, Result};
+use claviger_harness::connection::{error_reason, with_deadline};
+use claviger_harness::{ErrorContext, Result};
 use claviger_proto::v1::{self, crypto_client::CryptoClient, keys_client::KeysClient};
 use std::cell::Cell;
 use std::error::Error;
@@ -27,7 +27,7 @@ pub struct PinnedClient {
 
 /// One client for each node, spares included. Each connects at its first call, and again after a break.
 pub fn connect_all(run: &Run) -> Result<Vec<PinnedClient>> {
-    let connect = |node: &Node| {
+    let connect = |node: &LabNode| {
         Ok(PinnedClient {
             node: node.id,
             service: open_channel(run, node, &run.services[0])?,
@@ -38,8 +38,8 @@ pub fn connect_all(run: &Run) -> Result<Vec<PinnedClient>> {
     run.nodes.iter().map(connect).collect()
 }
 
-fn open_channel(run: &Run, node: &Node, identity: &Identity) -> Result<Channel> {
-    let read = |path: &std::path::Path| std::fs::read(path).about(path.display());
+fn open_channel(run: &Run, node: &LabNode, identity: &CallerCredentials) -> Result<Channel> {
+    let read = |path: &std::path::Path| std::fs::read(path).context(path.display());
     let tls = ClientTlsConfig::new()
         .domain_name(&run.server_name)
         .ca_certificate(Certificate::from_pem(read(&run.ca)?))
@@ -54,12 +54,13 @@ impl PinnedClient {
     }
 
     /// Sends the request that `call` describes, and records it.
-    pub async fn call(&self, context: &Context, call: Call) -> Result<Call> {
+    pub async fn call(&self, context: &WorkloadContext, call: Call) -> Result<Call> {
         let result = tokio::time::timeout(DEADLINE, self.send(&call)).await;
         let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
         // A ciphertext of these workloads need not decrypt at the end: its key may be disabled.
-        let result = result.map(|answer| Answer { ciphertext: String::new(), ..answer }).map_err(|e| classify(&e));
-        let call = context.finish(Call { node: Some(self.node), ..call }, result)?;
+        let result =
+            result.map(|answer| Answer { ciphertext: String::new(), ..answer }).map_err(|e| classify_status(&e));
+        let call = context.finish_call(Call { node: Some(self.node), ..call }, result)?;
         self.answered_last_call.set(matches!(call.outcome, Outcome::Ok | Outcome::Refused));
         Ok(call)
     }
@@ -72,46 +73,54 @@ impl PinnedClient {
         Ok(match call.operation {
             Operation::Encrypt => {
                 let request = v1::EncryptRequest { name, plaintext: PLAINTEXT.into(), read, context: Vec::new() };
-                CryptoClient::new(self.service.clone()).encrypt(within(request, DEADLINE)).await?.into_inner().into()
+                CryptoClient::new(self.service.clone())
+                    .encrypt(with_deadline(request, DEADLINE))
+                    .await?
+                    .into_inner()
+                    .into()
             }
             Operation::GetKey => {
-                keys.get_key(within(v1::GetKeyRequest { name, read }, DEADLINE)).await?.into_inner().into()
+                keys.get_key(with_deadline(v1::GetKeyRequest { name, read }, DEADLINE)).await?.into_inner().into()
             }
             Operation::CreateKey => {
-                let request = v1::CreateKeyRequest { request_id, ..create_request(&call.key, call.label) };
-                keys.create_key(within(request, DEADLINE)).await?.into_inner().into()
+                let request = v1::CreateKeyRequest { request_id, ..create_key_request(&call.key, call.label) };
+                keys.create_key(with_deadline(request, DEADLINE)).await?.into_inner().into()
             }
             Operation::UpdateKey => {
-                let request = v1::UpdateKeyRequest { request_id, ..update_request(&call.key, call.label) };
-                keys.update_key(within(request, DEADLINE)).await?.into_inner().into()
+                let request = v1::UpdateKeyRequest { request_id, ..update_key_request(&call.key, call.label) };
+                keys.update_key(with_deadline(request, DEADLINE)).await?.into_inner().into()
             }
-            Operation::EnableKey => {
-                keys.enable_key(within(v1::EnableKeyRequest { name, request_id }, DEADLINE)).await?.into_inner().into()
-            }
+            Operation::EnableKey => keys
+                .enable_key(with_deadline(v1::EnableKeyRequest { name, request_id }, DEADLINE))
+                .await?
+                .into_inner()
+                .into(),
             Operation::DisableKey => {
                 let request = v1::DisableKeyRequest { name, request_id };
-                keys.disable_key(within(request, DEADLINE)).await?.into_inner().into()
+                keys.disable_key(with_deadline(request, DEADLINE)).await?.into_inner().into()
             }
-            Operation::RotateKey => {
-                keys.rotate_key(within(v1::RotateKeyRequest { name, request_id }, DEADLINE)).await?.into_inner().into()
-            }
+            Operation::RotateKey => keys
+                .rotate_key(with_deadline(v1::RotateKeyRequest { name, request_id }, DEADLINE))
+                .await?
+                .into_inner()
+                .into(),
             Operation::ExportObject => return Err(Status::unimplemented("only the KMIP client exports objects")),
         })
     }
 }
 
-fn classify(status: &Status) -> Failure {
+fn classify_status(status: &Status) -> CallFailure {
     let mut causes = std::iter::successors(status.source(), |&error| error.source());
     let is_refusal = |error: &std::io::Error| error.kind() == ErrorKind::ConnectionRefused;
     if causes.any(|error| error.downcast_ref().is_some_and(is_refusal)) {
-        return Failure { outcome: Outcome::Failed, reason: "connection refused".into() };
+        return CallFailure { outcome: Outcome::Failed, reason: "connection refused".into() };
     }
-    let reason = reason(status);
+    let reason = error_reason(status);
     let outcome = match status.code() {
         Code::NotFound | Code::AlreadyExists | Code::FailedPrecondition | Code::InvalidArgument => Outcome::Refused,
         // docs/errors.md promises for this reason alone that nothing was changed.
         _ if reason == "no_quorum" => Outcome::Failed,
         _ => Outcome::Unknown,
     };
-    Failure { outcome, reason: if reason.is_empty() { status.message().into() } else { reason } }
+    CallFailure { outcome, reason: if reason.is_empty() { status.message().into() } else { reason } }
 }

@@ -1,6 +1,6 @@
 //! The workload `register`: one client at each node changes, reads and uses the same key.
 
-use super::context::Context;
+use super::context::WorkloadContext;
 use super::pinned::PinnedClient;
 use crate::history::{Call, ClientKind, Operation, Outcome, SECOND};
 use crate::run_folder::{Nanos, now};
@@ -38,17 +38,17 @@ impl CurrentKey {
     }
 }
 
-pub async fn run(context: &Context, nodes: &[PinnedClient]) -> Result<()> {
+pub async fn run(context: &WorkloadContext, nodes: &[PinnedClient]) -> Result<()> {
     let key = RefCell::new(CurrentKey::new(1));
     try_join_all(nodes.iter().map(|node| call_node(context, node, &key))).await.map(drop)
 }
 
-async fn call_node(context: &Context, node: &PinnedClient, key: &RefCell<CurrentKey>) -> Result<()> {
-    let mut random = ChaCha8Rng::seed_from_u64(context.run.seed ^ (node.node << 32));
-    let mut pace = context.scaled_pace(PERIOD_MS);
-    while pace.tick().await {
-        tokio::time::sleep(Duration::from_millis(random.random_range(0..JITTER_MS))).await;
-        let call = choose_call(context, node, &mut key.borrow_mut(), &mut random);
+async fn call_node(context: &WorkloadContext, node: &PinnedClient, key: &RefCell<CurrentKey>) -> Result<()> {
+    let mut prng = ChaCha8Rng::seed_from_u64(context.run.seed ^ (node.node << 32));
+    let mut ticker = context.scaled_ticker(PERIOD_MS);
+    while ticker.tick().await {
+        tokio::time::sleep(Duration::from_millis(prng.random_range(0..JITTER_MS))).await;
+        let call = choose_call(context, node, &mut key.borrow_mut(), &mut prng);
         let call = node.call(context, call).await?;
         let mut key = key.borrow_mut();
         if call.key == key.name() {
@@ -59,13 +59,13 @@ async fn call_node(context: &Context, node: &PinnedClient, key: &RefCell<Current
     Ok(())
 }
 
-fn choose_call(context: &Context, node: &PinnedClient, key: &mut CurrentKey, random: &mut ChaCha8Rng) -> Call {
+fn choose_call(context: &WorkloadContext, node: &PinnedClient, key: &mut CurrentKey, prng: &mut ChaCha8Rng) -> Call {
     if now() - key.since > KEY_LIFETIME || key.unknown_changes >= UNKNOWN_CHANGES_MAX {
         *key = CurrentKey::new(key.number + 1);
     }
     // A node that does not answer mostly gets reads: these show stale state, and leave no unknown outcome.
-    let is_change = random.random_bool(if node.answered_last_call() { 0.35 } else { 0.1 });
-    let operation = match (is_change, random.random_range(0..10)) {
+    let is_change = prng.random_bool(if node.answered_last_call() { 0.35 } else { 0.1 });
+    let operation = match (is_change, prng.random_range(0..10)) {
         (false, 0..6) => Operation::GetKey,
         (false, _) => Operation::Encrypt,
         (true, _) if !key.exists => Operation::CreateKey,
@@ -74,12 +74,12 @@ fn choose_call(context: &Context, node: &PinnedClient, key: &mut CurrentKey, ran
         (true, 7) => Operation::DisableKey,
         (true, _) => Operation::EnableKey,
     };
-    let mut call = context.begin(ClientKind::Register, operation, &key.name());
+    let mut call = context.begin_call(ClientKind::Register, operation, &key.name());
     if matches!(operation, Operation::CreateKey | Operation::UpdateKey) {
         key.last_label += 1;
         call.label = key.last_label;
     }
-    if !is_change && random.random_bool(0.25) {
+    if !is_change && prng.random_bool(0.25) {
         call.allow_stale_ms = ALLOW_STALE_MS;
     }
     call

@@ -1,10 +1,10 @@
 //! The workload `truth`: encrypts at each node, and asks gRPC health and `operator status`. `python/observers.py` asks the rest.
 
-use super::context::Context;
+use super::context::WorkloadContext;
 use super::pinned::{DEADLINE, PinnedClient};
-use crate::history::{ClientKind, Observation, Operation, SealStatus, Signal};
-use crate::run_folder::{Node, now};
-use claviger_harness::{About, Result};
+use crate::history::{ClientKind, Observation, ObservedSeal, Operation, Signal};
+use crate::run_folder::{LabNode, now};
+use claviger_harness::{ErrorContext, Result};
 use futures_util::future::try_join_all;
 use serde_json::Value;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -16,27 +16,27 @@ const STATUS_PERIOD_MS: u64 = 2_000;
 /// The exit status with which `operator status` reports that a node is sealed. It says nothing about the cluster.
 const EXIT_SEALED: i32 = 2;
 
-pub async fn run(context: &Context, nodes: &[PinnedClient]) -> Result<()> {
+pub async fn run(context: &WorkloadContext, nodes: &[PinnedClient]) -> Result<()> {
     tokio::try_join!(
-        try_join_all(nodes.iter().map(|node| probe(context, node))),
+        try_join_all(nodes.iter().map(|node| probe_with_encrypts(context, node))),
         try_join_all(nodes.iter().map(|node| observe_grpc_health(context, node))),
         observe_status(context),
     )?;
     Ok(())
 }
 
-async fn probe(context: &Context, node: &PinnedClient) -> Result<()> {
-    let mut pace = context.pace(PROBE_PERIOD_MS);
-    while pace.tick().await {
-        node.call(context, context.begin(ClientKind::Probe, Operation::Encrypt, "probe")).await?;
+async fn probe_with_encrypts(context: &WorkloadContext, node: &PinnedClient) -> Result<()> {
+    let mut ticker = context.ticker(PROBE_PERIOD_MS);
+    while ticker.tick().await {
+        node.call(context, context.begin_call(ClientKind::Probe, Operation::Encrypt, "probe")).await?;
     }
     Ok(())
 }
 
-async fn observe_grpc_health(context: &Context, node: &PinnedClient) -> Result<()> {
+async fn observe_grpc_health(context: &WorkloadContext, node: &PinnedClient) -> Result<()> {
     let mut client = HealthClient::new(node.service.clone());
-    let mut pace = context.pace(HEALTH_PERIOD_MS);
-    while pace.tick().await {
+    let mut ticker = context.ticker(HEALTH_PERIOD_MS);
+    while ticker.tick().await {
         let began = now();
         let request = HealthCheckRequest { service: "claviger.v1.Crypto".into() };
         let (serving, detail) = match tokio::time::timeout(DEADLINE, client.check(request)).await {
@@ -51,15 +51,15 @@ async fn observe_grpc_health(context: &Context, node: &PinnedClient) -> Result<(
     Ok(())
 }
 
-async fn observe_status(context: &Context) -> Result<()> {
-    let mut pace = context.scaled_pace(STATUS_PERIOD_MS);
-    while pace.tick().await {
+async fn observe_status(context: &WorkloadContext) -> Result<()> {
+    let mut ticker = context.scaled_ticker(STATUS_PERIOD_MS);
+    while ticker.tick().await {
         let members = context.run.read_members()?.all();
-        let members = members.into_iter().map(|id| context.run.node(id)).collect::<Result<Vec<&Node>>>()?;
-        let addresses: Vec<String> = members.iter().map(|node| context.address(node)).collect();
-        let mut command = context.claviger(&context.run.administrator, &addresses.join(","));
+        let members = members.into_iter().map(|id| context.run.node(id)).collect::<Result<Vec<&LabNode>>>()?;
+        let addresses: Vec<String> = members.iter().map(|node| context.grpc_address(node)).collect();
+        let mut command = context.cli_command(&context.run.administrator, &addresses.join(","));
         let began = now();
-        let output = command.args(["--output", "json", "operator", "status"]).output().await.about("claviger")?;
+        let output = command.args(["--output", "json", "operator", "status"]).output().await.context("claviger")?;
         let template = Observation { began, ended: now(), ..Observation::default() };
 
         if output.status.code() != Some(EXIT_SEALED) {
@@ -91,7 +91,7 @@ fn parse_endpoint(endpoint: &Value, template: &Observation) -> Observation {
     let Some(seal) = endpoint.get("seal") else {
         return Observation { serving: Some(false), detail: text(&endpoint["error"]), ..template };
     };
-    let status = SealStatus {
+    let status = ObservedSeal {
         open: seal["state"] == "open",
         lineage: text(&seal["lineage"]),
         generation: seal["generation"].as_u64().unwrap_or(0),

@@ -1,13 +1,13 @@
 //! The algorithms of keys. A key's algorithm says what the key does.
 
-use crate::error::{InvalidRequest, words};
+use crate::error::{InvalidRequest, labeled_enum};
 use Family::*;
-use Hash::*;
+use HashAlgorithm::*;
 
 /// One line for each algorithm: its number in records and in `keys.proto`, its name, and its parameters.
 macro_rules! algorithms {
     ($($code:literal $variant:ident $word:literal $family:expr;)+) => {
-        words! {
+        labeled_enum! {
             /// The names are those of Google Cloud KMS, where it has one.
             Algorithm { $($variant = $code $word),+ }
         }
@@ -55,12 +55,12 @@ algorithms! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
     Aes,
-    Hmac(Hash),
+    Hmac(HashAlgorithm),
     Ed25519,
     Ecdsa(Curve),
     MlDsa(MlDsaSet),
     /// With the length of the modulus, in bits.
-    Rsa(RsaScheme, usize, Hash),
+    Rsa(RsaScheme, usize, HashAlgorithm),
     MlKem768,
     MlKem1024,
     XWing,
@@ -69,7 +69,7 @@ pub enum Family {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hash {
+pub enum HashAlgorithm {
     Sha256,
     Sha384,
     Sha512,
@@ -98,7 +98,7 @@ pub enum RsaScheme {
     KeyWrap,
 }
 
-words! {
+labeled_enum! {
     /// What a key can be asked to do. The text completes the message "this key cannot".
     Purpose {
         Encrypt = 1 "encrypt or decrypt",
@@ -128,12 +128,12 @@ impl Algorithm {
         }
     }
 
-    pub fn check(self, purpose: Purpose) -> Result<(), InvalidRequest> {
+    pub fn check_purpose(self, purpose: Purpose) -> Result<(), InvalidRequest> {
         if self.purposes().contains(&purpose) { Ok(()) } else { Err(InvalidRequest::WrongPurpose(self, purpose)) }
     }
 
     /// The hash whose digest a caller may send in place of the data to sign. None if the algorithm needs the data.
-    pub fn prehash(self) -> Option<Hash> {
+    pub fn prehash(self) -> Option<HashAlgorithm> {
         match self.family() {
             Ecdsa(Curve::P256) => Some(Sha256),
             Ecdsa(Curve::P384) => Some(Sha384),

@@ -19,7 +19,7 @@ pub const APPROVAL_BYTES_MAX: usize = 64 << 10;
 
 /// Calls for which a policy can require approvals. Calls that stop something (seal, deny, disable) never wait. Resharing and
 /// recovery are not listed because custodians consent to them with their shares.
-pub const CAN_WAIT: &[Operation] = &[
+pub const APPROVABLE_OPERATIONS: &[Operation] = &[
     Operation::UpdateKey,
     Operation::EnableKey,
     Operation::SetRole,
@@ -42,7 +42,8 @@ pub const CAN_WAIT: &[Operation] = &[
 
 /// Calls that need approval in a new cluster unless its init request says otherwise. A joining node and an HSM with a new slot
 /// receive the root key, and a denied certificate was denied for a reason.
-const WAIT_AT_FIRST: [Operation; 3] = [Operation::CreateJoinTicket, Operation::AddSlot, Operation::AllowCertificate];
+const DEFAULT_OPERATIONS: [Operation; 3] =
+    [Operation::CreateJoinTicket, Operation::AddSlot, Operation::AllowCertificate];
 
 /// Which calls need approval, and by how many custodians. Without this record, no call waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,20 +59,21 @@ impl ApprovalPolicy {
         operations.sort_unstable();
         operations.dedup();
         let paired = operations.contains(&Operation::SetRole) == operations.contains(&Operation::DeleteRole);
-        let good = approvals > 0 && paired && operations.iter().all(|operation| CAN_WAIT.contains(operation));
+        let good =
+            approvals > 0 && paired && operations.iter().all(|operation| APPROVABLE_OPERATIONS.contains(operation));
         good.then_some(ApprovalPolicy { approvals, operations })
     }
 
     /// The policy of a new cluster. It requires `threshold` approvals, but no more than there are custodians besides the
     /// requester.
-    pub fn at_first(threshold: u8, custodians: usize) -> Option<ApprovalPolicy> {
+    pub fn default_for_new_cluster(threshold: u8, custodians: usize) -> Option<ApprovalPolicy> {
         let others = u8::try_from(custodians.saturating_sub(1)).unwrap_or(u8::MAX);
-        ApprovalPolicy::new(threshold.min(others), WAIT_AT_FIRST.into())
+        ApprovalPolicy::new(threshold.min(others), DEFAULT_OPERATIONS.into())
     }
 
     /// Refuses a policy that requires more approvals than the share threshold, or more than there are custodians
     /// besides the requester, whose own approval does not count.
-    pub fn suits(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
+    pub fn check_satisfiable(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
         let good = self.approvals <= threshold && usize::from(self.approvals) < custodians;
         let wanted = "no more approvals than shares open the cluster, and one custodian more than approvals";
         if good { Ok(()) } else { Err(InvalidRequest::BadRequest(wanted)) }
@@ -79,12 +81,12 @@ impl ApprovalPolicy {
 
     /// Like [`check_satisfiable`](Self::check_satisfiable), for a cluster whose members have not reported their feature
     /// levels yet.
-    pub fn suits_new_cluster(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
+    pub fn check_for_new_cluster(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
         if self.operations.iter().any(|operation| operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE) {
             let wanted = "no call on key versions, imports or tenants in the first policy: add them with `claviger approval policy`";
             return Err(InvalidRequest::BadRequest(wanted));
         }
-        self.suits(threshold, custodians)
+        self.check_satisfiable(threshold, custodians)
     }
 
     /// How many custodians must approve: at least 1.
@@ -100,7 +102,7 @@ impl ApprovalPolicy {
     /// True if the call needs approval: it is listed, or it could bypass a call that is listed. An administrator who
     /// imports a key knows its material, and needs no role to use it. A security key is part of an administrator's
     /// rights.
-    pub fn covers(&self, operation: Operation) -> bool {
+    pub fn requires_approval(&self, operation: Operation) -> bool {
         let implied_by = match operation {
             Operation::EnableKeyVersion => Operation::EnableKey,
             Operation::ImportKey | Operation::AddSecurityKey => Operation::SetRole,
@@ -125,7 +127,7 @@ impl Canonical for ApprovalPolicy {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        let (approvals, operations) = (r.u8()?, r.list(CAN_WAIT.len())?);
+        let (approvals, operations) = (r.u8()?, r.list(APPROVABLE_OPERATIONS.len())?);
         let read = ApprovalPolicy::new(approvals, operations.clone()).filter(|policy| policy.operations == operations);
         read.ok_or(Malformed::Unknown)
     }
@@ -153,19 +155,19 @@ impl PendingApproval {
     pub fn signed_bytes(&self) -> Vec<u8> {
         let mut w = Writer::default();
         w.raw(DOMAIN);
-        self.head(&mut w);
+        self.write_fixed_fields(&mut w);
         w.raw(&sha256(&[&self.body]).0);
         w.into_bytes()
     }
 
     /// The first half of SHA-256 over the signed bytes. Different calls have different ids, so people can compare calls
     /// by reading their ids aloud.
-    pub fn number(&self) -> RequestId {
+    pub fn approval_id(&self) -> RequestId {
         let digest = sha256(&[&self.signed_bytes()]).0;
         RequestId(*digest.first_chunk().expect("half of a digest"))
     }
 
-    fn head(&self, w: &mut Writer) {
+    fn write_fixed_fields(&self, w: &mut Writer) {
         w.u16(FORMAT).raw(&self.lineage.0).u64(self.generation).raw(&self.custodians.0).raw(&self.nonce);
         self.requester.write(w);
         self.operation.write(w);
@@ -175,8 +177,8 @@ impl PendingApproval {
 
 impl Canonical for PendingApproval {
     fn write(&self, w: &mut Writer) {
-        self.head(w);
-        w.lp(&self.body);
+        self.write_fixed_fields(w);
+        w.len_prefixed(&self.body);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
@@ -184,7 +186,7 @@ impl Canonical for PendingApproval {
         }
         let (lineage, generation, custodians) = (Lineage::read(r)?, r.u64()?, Digest::read(r)?);
         let (nonce, requester, operation) = (r.array()?, Identity::read(r)?, Operation::read(r)?);
-        let (expires, body) = (UnixMs(r.u64()?), r.lp(APPROVAL_BYTES_MAX)?.to_vec());
+        let (expires, body) = (UnixMs(r.u64()?), r.len_prefixed(APPROVAL_BYTES_MAX)?.to_vec());
         Ok(PendingApproval { lineage, generation, custodians, nonce, requester, operation, body, expires })
     }
 }
@@ -202,9 +204,9 @@ pub struct Approval {
 
 impl Approval {
     /// True if `custodian` signed this approval and is not the requester.
-    pub fn counts(&self, petition: &PendingApproval, who: &CustodianKeys) -> bool {
-        let theirs = self.custodian == who.identity && who.identity != petition.requester;
-        theirs && verify(&who.signing, &petition.signed_bytes(), &self.signature)
+    pub fn is_valid_for(&self, pending: &PendingApproval, custodian: &CustodianKeys) -> bool {
+        let theirs = self.custodian == custodian.identity && custodian.identity != pending.requester;
+        theirs && verify(&custodian.signing, &pending.signed_bytes(), &self.signature)
     }
 }
 
@@ -222,21 +224,21 @@ impl Canonical for Approval {
 /// A pending call with its approvals: the plaintext of its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApprovalRecord {
-    pub petition: PendingApproval,
+    pub pending: PendingApproval,
     /// Sorted by custodian, one for each.
     pub approvals: Vec<Approval>,
     /// When the call was executed. After that its approvals no longer count; they are kept for later verification.
-    pub done: Option<UnixMs>,
+    pub executed_at: Option<UnixMs>,
 }
 
 impl ApprovalRecord {
     /// Adds an approval. A custodian's earlier approval is replaced only if it came with another certificate, which may have been
     /// denied since.
-    pub fn with(mut self, approval: Approval) -> ApprovalRecord {
+    pub fn with_approval(mut self, approval: Approval) -> ApprovalRecord {
         match self.approvals.binary_search_by(|one| one.custodian.cmp(&approval.custodian)) {
-            Ok(place) if self.approvals[place].key == approval.key => {}
-            Ok(place) => self.approvals[place] = approval,
-            Err(place) => self.approvals.insert(place, approval),
+            Ok(index) if self.approvals[index].key == approval.key => {}
+            Ok(index) => self.approvals[index] = approval,
+            Err(index) => self.approvals.insert(index, approval),
         }
         self
     }
@@ -244,14 +246,18 @@ impl ApprovalRecord {
 
 impl Canonical for ApprovalRecord {
     fn write(&self, w: &mut Writer) {
-        self.petition.write(w);
-        w.list(&self.approvals).option(self.done.as_ref());
+        self.pending.write(w);
+        w.list(&self.approvals).option(self.executed_at.as_ref());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (petition, approvals, done): (_, Vec<Approval>, _) =
+        let (pending, approvals, executed_at): (_, Vec<Approval>, _) =
             (PendingApproval::read(r)?, r.list(HOLDERS_MAX)?, r.option()?);
-        let once = approvals.is_sorted_by(|a, b| a.custodian < b.custodian);
-        if once { Ok(ApprovalRecord { petition, approvals, done }) } else { Err(Malformed::Unknown) }
+        let is_sorted_and_unique = approvals.is_sorted_by(|a, b| a.custodian < b.custodian);
+        if is_sorted_and_unique {
+            Ok(ApprovalRecord { pending, approvals, executed_at })
+        } else {
+            Err(Malformed::Unknown)
+        }
     }
 }
 
@@ -265,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_is_loosened_by_fewer_calls_or_fewer_custodians() {
+    fn policy_is_looser_with_fewer_operations_or_approvals() {
         let now = policy(2, &[EnableKey, AddSlot]);
         for tighter in [
             policy(2, &[EnableKey, AddSlot]),
@@ -281,14 +287,17 @@ mod tests {
     }
 
     #[test]
-    fn security_keys_wait_where_roles_do() {
+    fn security_key_changes_need_approval_if_role_changes_do() {
         for call in [Operation::AddSecurityKey, Operation::RemoveSecurityKey] {
-            assert!(policy(1, &[SetRole, DeleteRole]).covers(call) && !policy(1, &[EnableKey]).covers(call));
+            assert!(
+                policy(1, &[SetRole, DeleteRole]).requires_approval(call)
+                    && !policy(1, &[EnableKey]).requires_approval(call)
+            );
         }
     }
 
     #[test]
-    fn nothing_waits_for_nobody_and_what_stops_something_never_waits() {
+    fn policy_rejects_zero_approvals_unpaired_role_calls_and_seal() {
         assert_eq!(ApprovalPolicy::new(0, vec![EnableKey]), None);
         assert_eq!(
             ApprovalPolicy::new(1, vec![SetRole]),

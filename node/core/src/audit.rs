@@ -9,8 +9,8 @@ mod reader;
 pub mod subject;
 
 pub use filter::RecordFilter;
-pub use log_file::{AuditLogWriter, Head, Position, SignedHead};
-pub use reader::{AuditLogBroken, AuditLogReader, AuditLogSummary, AuditLogWhy, verify_audit_log};
+pub use log_file::{AuditLogHead, AuditLogPosition, AuditLogWriter, SignedHead};
+pub use reader::{AuditLogError, AuditLogErrorKind, AuditLogReader, AuditLogSummary, verify_audit_log};
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto;
@@ -22,7 +22,7 @@ use crate::time::UnixMs;
 use std::fmt;
 
 /// Longest audit record, in canonical bytes.
-pub const PAGE_BYTES_MAX: usize = 1_024;
+pub const AUDIT_RECORD_BYTES_MAX: usize = 1_024;
 
 const FORMAT: u16 = 1;
 /// Format of a record that names a second key.
@@ -49,11 +49,11 @@ pub struct AuditRecord {
     /// The second key of the call, under which a ciphertext of the first was re-encrypted. For a change of roles, the right that
     /// was granted or revoked ([`subject`]).
     pub destination: Option<ResourceTag>,
-    pub outcome: OutcomeWord,
+    pub outcome: OutcomeCode,
     /// The revision that the response reflects; 0 for none.
     pub revision: Version,
     /// How many attempts the record stands for: similar attempts that ended together, items of one batch, or chunks of one
-    /// stream. With [`OutcomeWord::Removed`], the number of removed records.
+    /// stream. With [`OutcomeCode::Removed`], the number of removed records.
     pub count: u64,
     /// None if no transaction was proposed.
     pub txn: Option<TxnId>,
@@ -63,7 +63,7 @@ pub struct AuditRecord {
 
 impl AuditRecord {
     /// A record of one attempt, without any details. Its `number` is 0 until it is appended to the audit log.
-    pub fn bare(node: NodeId, time: UnixMs, outcome: OutcomeWord) -> AuditRecord {
+    pub fn new(node: NodeId, time: UnixMs, outcome: OutcomeCode) -> AuditRecord {
         AuditRecord {
             number: 0,
             time,
@@ -83,7 +83,7 @@ impl AuditRecord {
 
     /// True if the records can be counted as one: neither belongs to a transaction, and they differ only in number, time and
     /// count.
-    pub fn is_like(&self, other: &AuditRecord) -> bool {
+    pub fn can_merge_with(&self, other: &AuditRecord) -> bool {
         let AuditRecord { number: _, time: _, count: _, txn, intent, resource, destination, .. } = self;
         let AuditRecord { node, caller, key_hash, operation, outcome, revision, .. } = self;
         let alone = txn.is_none() && other.txn.is_none() && intent.is_none() && other.intent.is_none();
@@ -124,7 +124,7 @@ impl Canonical for AuditRecord {
             key_hash: r.option()?,
             operation: r.option()?,
             resource: r.option()?,
-            outcome: OutcomeWord::read(r)?,
+            outcome: OutcomeCode::read(r)?,
             revision: r.u64()?,
             count: r.u64()?,
             txn: r.option()?,
@@ -168,7 +168,7 @@ impl OpenedBy {
     /// In the order of their numbers in an audit record, from 1.
     pub const ALL: [OpenedBy; 4] = [OpenedBy::Custodians, OpenedBy::Hsm, OpenedBy::Peers, OpenedBy::KeyFile];
 
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             OpenedBy::Custodians => "opened_by_custodians",
             OpenedBy::Hsm => "opened_by_hsm",
@@ -179,7 +179,7 @@ impl OpenedBy {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OutcomeWord {
+pub enum OutcomeCode {
     /// An intent: the outcome is not known yet.
     Pending,
     Ok,
@@ -201,87 +201,87 @@ pub enum OutcomeWord {
     Removed,
 }
 
-impl OutcomeWord {
-    pub fn of<T>(result: &Result<T, Error>) -> Self {
+impl OutcomeCode {
+    pub fn from_result<T>(result: &Result<T, Error>) -> Self {
         match result {
-            Ok(_) => OutcomeWord::Ok,
-            Err(Error::InvalidRequest(why)) => OutcomeWord::Refused(why.kind()),
-            Err(Error::Denied) => OutcomeWord::Denied,
-            Err(Error::Unauthenticated(_)) => OutcomeWord::Unauthenticated,
-            Err(Error::Unavailable(why)) => OutcomeWord::Unavailable(why.kind()),
-            Err(Error::Internal(_)) => OutcomeWord::Broken,
+            Ok(_) => OutcomeCode::Ok,
+            Err(Error::InvalidRequest(error)) => OutcomeCode::Refused(error.kind()),
+            Err(Error::Denied) => OutcomeCode::Denied,
+            Err(Error::Unauthenticated(_)) => OutcomeCode::Unauthenticated,
+            Err(Error::Unavailable(error)) => OutcomeCode::Unavailable(error.kind()),
+            Err(Error::Internal(_)) => OutcomeCode::Broken,
         }
     }
 
     /// True if the caller was refused: not for unavailability or an internal error.
     pub fn is_refusal(self) -> bool {
-        matches!(self, OutcomeWord::Refused(_) | OutcomeWord::Denied | OutcomeWord::Unauthenticated)
+        matches!(self, OutcomeCode::Refused(_) | OutcomeCode::Denied | OutcomeCode::Unauthenticated)
     }
 }
 
-impl fmt::Display for OutcomeWord {
+impl fmt::Display for OutcomeCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            OutcomeWord::Pending => "pending",
-            OutcomeWord::Ok => "ok",
-            OutcomeWord::Refused(kind) => kind.word(),
-            OutcomeWord::Denied => "denied",
-            OutcomeWord::Unauthenticated => "unauthenticated",
-            OutcomeWord::Unavailable(kind) => kind.word(),
-            OutcomeWord::Broken => "broken",
-            OutcomeWord::Opened(by) => by.word(),
-            OutcomeWord::RootGiven => "root_given",
-            OutcomeWord::Removed => "removed",
+            OutcomeCode::Pending => "pending",
+            OutcomeCode::Ok => "ok",
+            OutcomeCode::Refused(kind) => kind.as_str(),
+            OutcomeCode::Denied => "denied",
+            OutcomeCode::Unauthenticated => "unauthenticated",
+            OutcomeCode::Unavailable(kind) => kind.as_str(),
+            OutcomeCode::Broken => "broken",
+            OutcomeCode::Opened(by) => by.as_str(),
+            OutcomeCode::RootGiven => "root_given",
+            OutcomeCode::Removed => "removed",
         })
     }
 }
 
-impl Canonical for OutcomeWord {
+impl Canonical for OutcomeCode {
     fn write(&self, w: &mut Writer) {
         match self {
-            OutcomeWord::Pending => {
+            OutcomeCode::Pending => {
                 w.u8(1);
             }
-            OutcomeWord::Ok => {
+            OutcomeCode::Ok => {
                 w.u8(2);
             }
-            OutcomeWord::Refused(kind) => kind.write(w.u8(3)),
-            OutcomeWord::Denied => {
+            OutcomeCode::Refused(kind) => kind.write(w.u8(3)),
+            OutcomeCode::Denied => {
                 w.u8(4);
             }
-            OutcomeWord::Unauthenticated => {
+            OutcomeCode::Unauthenticated => {
                 w.u8(5);
             }
-            OutcomeWord::Unavailable(kind) => kind.write(w.u8(6)),
-            OutcomeWord::Broken => {
+            OutcomeCode::Unavailable(kind) => kind.write(w.u8(6)),
+            OutcomeCode::Broken => {
                 w.u8(7);
             }
-            OutcomeWord::Opened(by) => {
+            OutcomeCode::Opened(by) => {
                 w.u8(8).u8(*by as u8 + 1);
             }
-            OutcomeWord::RootGiven => {
+            OutcomeCode::RootGiven => {
                 w.u8(9);
             }
-            OutcomeWord::Removed => {
+            OutcomeCode::Removed => {
                 w.u8(10);
             }
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(match r.u8()? {
-            1 => OutcomeWord::Pending,
-            2 => OutcomeWord::Ok,
-            3 => OutcomeWord::Refused(InvalidRequestKind::read(r)?),
-            4 => OutcomeWord::Denied,
-            5 => OutcomeWord::Unauthenticated,
-            6 => OutcomeWord::Unavailable(UnavailableKind::read(r)?),
-            7 => OutcomeWord::Broken,
+            1 => OutcomeCode::Pending,
+            2 => OutcomeCode::Ok,
+            3 => OutcomeCode::Refused(InvalidRequestKind::read(r)?),
+            4 => OutcomeCode::Denied,
+            5 => OutcomeCode::Unauthenticated,
+            6 => OutcomeCode::Unavailable(UnavailableKind::read(r)?),
+            7 => OutcomeCode::Broken,
             8 => {
                 let by = usize::from(r.u8()?).checked_sub(1).and_then(|at| OpenedBy::ALL.get(at));
-                OutcomeWord::Opened(*by.ok_or(Malformed::Unknown)?)
+                OutcomeCode::Opened(*by.ok_or(Malformed::Unknown)?)
             }
-            9 => OutcomeWord::RootGiven,
-            10 => OutcomeWord::Removed,
+            9 => OutcomeCode::RootGiven,
+            10 => OutcomeCode::Removed,
             _ => return Err(Malformed::Unknown),
         })
     }

@@ -6,7 +6,7 @@
 
 use crate::codec::{Malformed, Reader, Writer};
 use crate::drbg::{Drbg, Fresh};
-use crate::kdf::{self, Ctx, SALT_BYTES, SU_BYTES, label};
+use crate::kdf::{self, KdfContext, SALT_BYTES, SU_BYTES, label};
 use crate::keyring::Keyring;
 use crate::mutation;
 use crate::name::Lineage;
@@ -25,7 +25,7 @@ const CLEAR_BYTES: usize = 14;
 
 /// Why a sealed record cannot be decrypted. An operator must investigate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordBroken {
+pub enum SealedRecordError {
     Malformed(Malformed),
     /// Sealed under a term that the keyring does not have.
     Term(u32),
@@ -33,23 +33,23 @@ pub enum RecordBroken {
     Tampered,
 }
 
-impl fmt::Display for RecordBroken {
+impl fmt::Display for SealedRecordError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RecordBroken::Malformed(malformed) => write!(f, "a sealed record is malformed: {malformed}"),
-            RecordBroken::Term(term) => {
+            SealedRecordError::Malformed(malformed) => write!(f, "a sealed record is malformed: {malformed}"),
+            SealedRecordError::Term(term) => {
                 write!(f, "a sealed record is of barrier term {term}, which the keyring has not")
             }
-            RecordBroken::Tampered => f.write_str("a sealed record was changed, moved, or is of another cluster"),
+            SealedRecordError::Tampered => f.write_str("a sealed record was changed, moved, or is of another cluster"),
         }
     }
 }
 
-impl std::error::Error for RecordBroken {}
+impl std::error::Error for SealedRecordError {}
 
-impl From<Malformed> for RecordBroken {
+impl From<Malformed> for SealedRecordError {
     fn from(malformed: Malformed) -> Self {
-        RecordBroken::Malformed(malformed)
+        SealedRecordError::Malformed(malformed)
     }
 }
 
@@ -67,15 +67,15 @@ impl Keyring {
         salt: Fresh<SALT_BYTES>,
     ) -> Vec<u8> {
         assert!(plaintext.len() <= RECORD_PLAINTEXT_BYTES_MAX, "records are bounded where they are made");
-        let (term, barrier) = self.term();
+        let (term, barrier) = self.current_term();
         let padded = pad(plaintext);
-        let mut w = Writer::with_room(CLEAR_BYTES + padded.expose().len() + SU_BYTES);
+        let mut w = Writer::with_capacity(CLEAR_BYTES + padded.expose().len() + SU_BYTES);
         w.u16(FORMAT).u32(term).u64(replaces);
         let mut value = w.into_bytes();
-        let ctx = record_ctx(lineage, key, replaces, term);
-        kdf::seal_onto(&mut value, barrier, label::RECORD, &ctx, padded.expose(), salt);
-        if has_room(key) && mutation!(RecordInClear) {
-            append_clear(&mut value, plaintext);
+        let ctx = record_kdf_context(lineage, key, replaces, term);
+        kdf::seal_append(&mut value, barrier, label::RECORD, &ctx, padded.expose(), salt);
+        if has_room_for_plaintext(key) && mutation!(RecordInClear) {
+            append_plaintext(&mut value, plaintext);
         }
         value
     }
@@ -87,27 +87,34 @@ impl Keyring {
         key: &RecordKey,
         value: &[u8],
         drbg: &mut Drbg,
-    ) -> Result<Option<Vec<u8>>, RecordBroken> {
-        let (term, replaces) = clear(value)?;
-        if term == self.term().0 {
+    ) -> Result<Option<Vec<u8>>, SealedRecordError> {
+        let (term, replaces) = parse_clear_header(value)?;
+        if term == self.current_term().0 {
             return Ok(None);
         }
         let plaintext = self.open_record(lineage, key, value)?;
         Ok(Some(self.seal_record(lineage, key, replaces, plaintext.expose(), drbg.fresh())))
     }
 
-    pub fn open_record(&self, lineage: &Lineage, key: &RecordKey, value: &[u8]) -> Result<SecretBytes, RecordBroken> {
-        let value = if has_room(key) && mutation!(RecordInClear) { strip_clear(value) } else { value };
-        let (term, replaces) = clear(value)?;
-        let barrier = self.term_key(term).ok_or(RecordBroken::Term(term))?;
-        let ctx = record_ctx(lineage, key, replaces, term);
-        let padded = kdf::open(barrier, label::RECORD, &ctx, &value[CLEAR_BYTES..]).ok_or(RecordBroken::Tampered)?;
+    pub fn open_record(
+        &self,
+        lineage: &Lineage,
+        key: &RecordKey,
+        value: &[u8],
+    ) -> Result<SecretBytes, SealedRecordError> {
+        let value =
+            if has_room_for_plaintext(key) && mutation!(RecordInClear) { strip_plaintext(value) } else { value };
+        let (term, replaces) = parse_clear_header(value)?;
+        let barrier = self.term_key(term).ok_or(SealedRecordError::Term(term))?;
+        let ctx = record_kdf_context(lineage, key, replaces, term);
+        let padded =
+            kdf::open(barrier, label::RECORD, &ctx, &value[CLEAR_BYTES..]).ok_or(SealedRecordError::Tampered)?;
         Ok(unpad(padded.expose())?)
     }
 }
 
 /// The clear part of a value: its term and the version that it replaced.
-fn clear(value: &[u8]) -> Result<(u32, Version), Malformed> {
+fn parse_clear_header(value: &[u8]) -> Result<(u32, Version), Malformed> {
     let mut r = Reader::new(value);
     if r.u16()? != FORMAT {
         return Err(Malformed::Unknown);
@@ -115,44 +122,45 @@ fn clear(value: &[u8]) -> Result<(u32, Version), Malformed> {
     Ok((r.u32()?, r.u64()?))
 }
 
-fn record_ctx(lineage: &Lineage, key: &RecordKey, replaces: Version, term: u32) -> Ctx {
-    let place = Ctx::new().fixed(&lineage.0).u8(key.table as u8).fixed(&key.tenant.0).fixed(&key.tag);
-    place.u64(replaces).u32(term)
+fn record_kdf_context(lineage: &Lineage, key: &RecordKey, replaces: Version, term: u32) -> KdfContext {
+    let ctx =
+        KdfContext::new().fixed_width(&lineage.0).u8(key.table as u8).fixed_width(&key.tenant.0).fixed_width(&key.tag);
+    ctx.u64(replaces).u32(term)
 }
 
 /// LP(plaintext), then zeroes up to a multiple of [`PAD_BYTES`].
 fn pad(plaintext: &[u8]) -> SecretBytes {
     let width = (4 + plaintext.len()).next_multiple_of(PAD_BYTES);
-    let mut w = Writer::with_room(width);
-    w.lp(plaintext);
+    let mut w = Writer::with_capacity(width);
+    w.len_prefixed(plaintext);
     let mut padded = w.into_bytes();
     padded.resize(width, 0);
-    SecretBytes::take(padded)
+    SecretBytes::from_vec(padded)
 }
 
 fn unpad(padded: &[u8]) -> Result<SecretBytes, Malformed> {
     let mut r = Reader::new(padded);
-    let plaintext = r.lp(RECORD_PLAINTEXT_BYTES_MAX)?;
+    let plaintext = r.len_prefixed(RECORD_PLAINTEXT_BYTES_MAX)?;
     let rest = r.raw(padded.len() - 4 - plaintext.len())?;
     let exact = padded.len() == (4 + plaintext.len()).next_multiple_of(PAD_BYTES) && rest.iter().all(|b| *b == 0);
-    if exact { Ok(SecretBytes::take(plaintext.to_vec())) } else { Err(Malformed::Unknown) }
+    if exact { Ok(SecretBytes::from_vec(plaintext.to_vec())) } else { Err(Malformed::Unknown) }
 }
 
 /// For the `RecordInClear` mutation: true if the plaintext fits after the sealed value. The plaintext of a
 /// `WrappingKeys` record does not fit.
-fn has_room(key: &RecordKey) -> bool {
+fn has_room_for_plaintext(key: &RecordKey) -> bool {
     key.table != Table::WrappingKeys
 }
 
 /// For the `RecordInClear` mutation: appends the plaintext and its length to the sealed value.
-fn append_clear(value: &mut Vec<u8>, plaintext: &[u8]) {
+fn append_plaintext(value: &mut Vec<u8>, plaintext: &[u8]) {
     let length = u32::try_from(plaintext.len()).expect("records are bounded where they are made");
     value.extend_from_slice(plaintext);
     value.extend_from_slice(&length.to_be_bytes());
 }
 
-/// For the `RecordInClear` mutation: removes what `append_clear` appended.
-fn strip_clear(value: &[u8]) -> &[u8] {
+/// For the `RecordInClear` mutation: removes what `append_plaintext` appended.
+fn strip_plaintext(value: &[u8]) -> &[u8] {
     let Some((rest, length)) = value.split_last_chunk::<4>() else { return value };
     let sealed = rest.len().checked_sub(u32::from_be_bytes(*length) as usize);
     sealed.map_or(value, |sealed| &value[..sealed])

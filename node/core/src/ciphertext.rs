@@ -11,16 +11,16 @@
 mod context;
 mod stream;
 
-pub use context::{BadContext, CONTEXT_BYTES_MAX, CONTEXT_PAIRS_MAX, Context};
+pub use context::{CONTEXT_BYTES_MAX, CONTEXT_PAIRS_MAX, ContextError, EncryptionContext};
 pub use stream::{
-    Binding, CHUNK_BYTES, Cutter, NONCE_PREFIX_BYTES, NotSealed, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader,
-    StreamMessageKey, StreamOpener, StreamSealer,
+    CHUNK_BYTES, ChunkSealError, Chunker, NONCE_PREFIX_BYTES, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader,
+    StreamKeyBinding, StreamMessageKey, StreamOpener, StreamSealer,
 };
 
 use crate::codec::{Malformed, Reader, Writer};
-use crate::crypto::{AeadKey, NONCE_BYTES, TAG_BYTES, equal, sha256};
+use crate::crypto::{AeadKey, NONCE_BYTES, TAG_BYTES, constant_time_eq, sha256};
 use crate::drbg::Fresh;
-use crate::kdf::{self, Ctx, label};
+use crate::kdf::{self, KdfContext, label};
 use crate::material::Material;
 use crate::name::{Digest, KeyId, MaterialId};
 use crate::record::TenantTag;
@@ -51,7 +51,7 @@ pub enum Suite {
 
 impl Suite {
     /// `CLAV`, format, suite, flags 0.
-    const fn magic(self, format: u8) -> [u8; 8] {
+    const fn magic_bytes(self, format: u8) -> [u8; 8] {
         let suite = match self {
             Suite::Message => 1,
             Suite::Stream => 2,
@@ -60,10 +60,10 @@ impl Suite {
     }
 
     /// Recognizes a ciphertext by its first bytes. A caller that mixes up messages and streams gets a precise error.
-    pub fn of(bytes: &[u8]) -> Option<Suite> {
+    pub fn detect(bytes: &[u8]) -> Option<Suite> {
         [Suite::Message, Suite::Stream]
             .into_iter()
-            .find(|suite| FORMATS.iter().any(|format| bytes.starts_with(&suite.magic(*format))))
+            .find(|suite| FORMATS.iter().any(|format| bytes.starts_with(&suite.magic_bytes(*format))))
     }
 }
 
@@ -99,7 +99,7 @@ impl CiphertextHeader {
     fn read(head: &[u8; HEADER_BYTES], suite: Suite) -> Result<Self, Malformed> {
         let mut r = Reader::new(head);
         let magic: [u8; 8] = r.array()?;
-        if Suite::of(&magic) != Some(suite) {
+        if Suite::detect(&magic) != Some(suite) {
             return Err(Malformed::Unknown);
         }
         let (key, version, material) = (KeyId(r.array()?), r.u32()?, MaterialId(r.array()?));
@@ -143,10 +143,10 @@ impl<'a> Ciphertext<'a> {
 
 /// The key of all messages of one material and salt. One node may keep and share it for up to 2^16 messages or one second. No
 /// Debug, no Clone.
-pub struct MessageKey(Sealing);
+pub struct MessageKey(DerivedKey);
 
 /// The AEAD key and its commitment, derived for one material, suite and salt.
-struct Sealing {
+struct DerivedKey {
     key: AeadKey,
     commitment: [u8; 32],
     prefix: [u8; PREFIX_BYTES],
@@ -154,54 +154,64 @@ struct Sealing {
     tenant: Option<TenantTag>,
 }
 
-impl Sealing {
+impl DerivedKey {
     /// Derives the key for a header. Fails if the header is of another material, or commits to another key. Compares in constant
     /// time.
-    fn of(
+    fn derive_for_header(
         material: &Material,
         header: &CiphertextHeader,
         suite: Suite,
-        bound_to: Option<&Digest>,
+        context_digest: Option<&Digest>,
     ) -> Result<Self, Undecryptable> {
         let context = material.context();
-        let ours = (format_of(material), context.key, context.version, context.material);
+        let ours = (ciphertext_format(material), context.key, context.version, context.material);
         if (header.format, header.key, header.version, header.material) != ours {
             return Err(Undecryptable);
         }
-        let sealing = Sealing::derive(material, &header.salt, suite, bound_to);
-        if equal(&header.commitment, &sealing.commitment) { Ok(sealing) } else { Err(Undecryptable) }
+        let derived = DerivedKey::derive(material, &header.salt, suite, context_digest);
+        if constant_time_eq(&header.commitment, &derived.commitment) { Ok(derived) } else { Err(Undecryptable) }
     }
 
     /// `context_digest`: SHA-256 of the context, if the key depends on it.
-    fn derive(material: &Material, salt: &[u8; 32], suite: Suite, bound_to: Option<&Digest>) -> Self {
+    fn derive(material: &Material, salt: &[u8; 32], suite: Suite, context_digest: Option<&Digest>) -> Self {
         let context = material.context();
-        let prefix = prefix(suite.magic(format_of(material)), context.key, context.version, context.material, salt);
-        let (key, commitment) = message_key(material, &prefix, bound_to);
-        Sealing { key: AeadKey::new(&key), commitment, prefix, tenant: bound_tenant(material) }
+        let prefix = encode_header_prefix(
+            suite.magic_bytes(ciphertext_format(material)),
+            context.key,
+            context.version,
+            context.material,
+            salt,
+        );
+        let (key, commitment) = derive_key_and_commitment(material, &prefix, context_digest);
+        DerivedKey { key: AeadKey::new(&key), commitment, prefix, tenant: bound_tenant_tag(material) }
     }
 }
 
-fn format_of(material: &Material) -> u8 {
+fn ciphertext_format(material: &Material) -> u8 {
     if material.context().is_portable() { 2 } else { 1 }
 }
 
-fn bound_tenant(material: &Material) -> Option<TenantTag> {
-    (format_of(material) == 1).then_some(material.context().tenant)
+fn bound_tenant_tag(material: &Material) -> Option<TenantTag> {
+    (ciphertext_format(material) == 1).then_some(material.context().tenant)
 }
 
 /// okm64 = KDF(material, "claviger/v1/message", ctx(bytes 0..68, tenant16), 64): key, commitment. A key that is bound to a
 /// context has another label, and that digest as its last field.
-fn message_key(material: &Material, prefix: &[u8; PREFIX_BYTES], bound_to: Option<&Digest>) -> (Secret32, [u8; 32]) {
-    let mut ctx = Ctx::new().fixed(prefix);
-    if let Some(tenant) = bound_tenant(material) {
-        ctx = ctx.fixed(&tenant.0);
+fn derive_key_and_commitment(
+    material: &Material,
+    prefix: &[u8; PREFIX_BYTES],
+    context_digest: Option<&Digest>,
+) -> (Secret32, [u8; 32]) {
+    let mut ctx = KdfContext::new().fixed_width(prefix);
+    if let Some(tenant) = bound_tenant_tag(material) {
+        ctx = ctx.fixed_width(&tenant.0);
     }
-    let (label, ctx) = match bound_to {
-        Some(context) => (label::BOUND_MESSAGE, ctx.fixed(&context.0)),
+    let (label, ctx) = match context_digest {
+        Some(context) => (label::BOUND_MESSAGE, ctx.fixed_width(&context.0)),
         None => (label::MESSAGE, ctx),
     };
     let mut okm = Zeroizing::new([0; 64]);
-    kdf::derive_into(&material.key(), label, ctx.as_slice(), okm.as_mut());
+    kdf::derive_into(&material.aes_key(), label, ctx.as_slice(), okm.as_mut());
     let (key, commitment) = okm.split_at(32);
     let key = Secret32::copy_from(key).expect("half of 64 bytes");
     (key, commitment.try_into().expect("half of 64 bytes"))
@@ -209,21 +219,26 @@ fn message_key(material: &Material, prefix: &[u8; PREFIX_BYTES], bound_to: Optio
 
 impl MessageKey {
     /// Derives a key to encrypt with.
-    pub fn fresh(material: &Material, salt: Fresh<32>) -> Self {
-        MessageKey(Sealing::derive(material, &salt.spend(), Suite::Message, None))
+    pub fn for_encryption(material: &Material, salt: Fresh<32>) -> Self {
+        MessageKey(DerivedKey::derive(material, &salt.into_bytes(), Suite::Message, None))
     }
 
     /// Derives the key for a ciphertext with this header. Fails if the header is of another material, or commits to another key.
-    pub fn of(material: &Material, header: &CiphertextHeader) -> Result<Self, Undecryptable> {
-        Sealing::of(material, header, Suite::Message, None).map(MessageKey)
+    pub fn for_decryption(material: &Material, header: &CiphertextHeader) -> Result<Self, Undecryptable> {
+        DerivedKey::derive_for_header(material, header, Suite::Message, None).map(MessageKey)
     }
 
     /// Encrypts one message of at most [`PLAINTEXT_BYTES_MAX`] bytes, under its own fresh nonce.
-    pub fn seal(&self, plaintext: &[u8], context: &Context, nonce: Fresh<NONCE_BYTES>) -> Result<Vec<u8>, Malformed> {
+    pub fn seal(
+        &self,
+        plaintext: &[u8],
+        context: &EncryptionContext,
+        nonce: Fresh<NONCE_BYTES>,
+    ) -> Result<Vec<u8>, Malformed> {
         if plaintext.len() > PLAINTEXT_BYTES_MAX {
             return Err(Malformed::Oversize);
         }
-        let nonce = nonce.spend();
+        let nonce = nonce.into_bytes();
         let mut out = Vec::with_capacity(plaintext.len() + OVERHEAD_BYTES);
         out.extend_from_slice(&self.0.prefix);
         out.extend_from_slice(&nonce);
@@ -236,11 +251,11 @@ impl MessageKey {
     }
 
     /// Opens a ciphertext that was made with this key. The commitment is compared first, in constant time.
-    pub fn open(&self, ciphertext: &Ciphertext<'_>, context: &Context) -> Result<SecretBytes, Undecryptable> {
+    pub fn open(&self, ciphertext: &Ciphertext<'_>, context: &EncryptionContext) -> Result<SecretBytes, Undecryptable> {
         let head = ciphertext.head;
-        let mine =
-            equal(&head[..PREFIX_BYTES], &self.0.prefix) & equal(&ciphertext.header.commitment, &self.0.commitment);
-        if !mine {
+        let key_matches = constant_time_eq(&head[..PREFIX_BYTES], &self.0.prefix)
+            & constant_time_eq(&ciphertext.header.commitment, &self.0.commitment);
+        if !key_matches {
             return Err(Undecryptable);
         }
         let open = |aad: &[u8]| self.0.key.open(&ciphertext.header.nonce, aad, ciphertext.body);
@@ -252,50 +267,61 @@ impl MessageKey {
 pub fn encrypt(
     material: &Material,
     plaintext: &[u8],
-    context: &Context,
+    context: &EncryptionContext,
     salt: Fresh<32>,
     nonce: Fresh<NONCE_BYTES>,
 ) -> Result<Vec<u8>, Malformed> {
-    MessageKey::fresh(material, salt).seal(plaintext, context, nonce)
+    MessageKey::for_encryption(material, salt).seal(plaintext, context, nonce)
 }
 
 pub fn decrypt(
     material: &Material,
     ciphertext: &Ciphertext<'_>,
-    context: &Context,
+    context: &EncryptionContext,
 ) -> Result<SecretBytes, Undecryptable> {
-    MessageKey::of(material, ciphertext.header())?.open(ciphertext, context)
+    MessageKey::for_decryption(material, ciphertext.header())?.open(ciphertext, context)
 }
 
 /// Bytes 0..68 of a ciphertext.
-fn prefix(magic: [u8; 8], key: KeyId, version: u32, material: MaterialId, salt: &[u8; 32]) -> [u8; PREFIX_BYTES] {
-    let mut w = Writer::with_room(PREFIX_BYTES);
+fn encode_header_prefix(
+    magic: [u8; 8],
+    key: KeyId,
+    version: u32,
+    material: MaterialId,
+    salt: &[u8; 32],
+) -> [u8; PREFIX_BYTES] {
+    let mut w = Writer::with_capacity(PREFIX_BYTES);
     w.raw(&magic).raw(&key.0).u32(version).raw(&material.0).raw(salt);
     w.into_bytes().try_into().expect("8 and 28 and 32 bytes")
 }
 
 /// "claviger/v1/aad" 00, bytes 0..112, tenant16 in format 1, the context.
-fn aad_parts<'a>(head: &'a [u8], tenant: &'a Option<TenantTag>, context: &'a Context) -> [&'a [u8]; 5] {
+fn aad_parts<'a>(head: &'a [u8], tenant: &'a Option<TenantTag>, context: &'a EncryptionContext) -> [&'a [u8]; 5] {
     [label::AAD.as_str().as_bytes(), &[0], head, tenant.as_ref().map_or(&[], |tenant| &tenant.0), context.encoded()]
 }
 
 /// Passes the associated data of a message to `consume` as one slice. Allocates nothing if the context is short, as
 /// most are.
-fn with_aad<T>(head: &[u8], tenant: &Option<TenantTag>, context: &Context, used: impl FnOnce(&[u8]) -> T) -> T {
+fn with_aad<T>(
+    head: &[u8],
+    tenant: &Option<TenantTag>,
+    context: &EncryptionContext,
+    consume: impl FnOnce(&[u8]) -> T,
+) -> T {
     let parts = aad_parts(head, tenant, context);
     if tenant.is_none() {
-        return used(&sha256(&parts).0);
+        return consume(&sha256(&parts).0);
     }
     let length = parts.iter().map(|part| part.len()).sum();
     let mut short = [0; AAD_SHORT_BYTES];
-    let Some(aad) = short.get_mut(..length) else { return used(&parts.concat()) };
+    let Some(aad) = short.get_mut(..length) else { return consume(&parts.concat()) };
     let mut rest = &mut *aad;
     for part in parts {
-        let (place, behind) = rest.split_at_mut(part.len());
-        place.copy_from_slice(part);
+        let (target, behind) = rest.split_at_mut(part.len());
+        target.copy_from_slice(part);
         rest = behind;
     }
-    used(aad)
+    consume(aad)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! of the config before it, the first one with the T that the genesis names.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::custody::recovery_grant::{MANDATE_BYTES_MAX, SignedRecoveryGrant};
+use crate::custody::mandate::{MANDATE_BYTES_MAX, SignedMandate};
 use crate::custody::resharing::{RESHARING_BYTES_MAX, SignedResharing};
 use crate::name::{Digest, Lineage, Signature};
 use crate::txn::TxnKey;
@@ -12,7 +12,7 @@ const FORMAT: u16 = 1;
 const FORMAT_MANDATED: u16 = 2;
 /// Format of a config that changes the custodians or their shares.
 const FORMAT_RESHARED: u16 = 3;
-const LINK_DOMAIN: &[u8] = b"claviger/v1/header\0";
+const CONFIG_DOMAIN: &[u8] = b"claviger/v1/header\0";
 
 /// One config of the chain, in the form that is signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,13 +35,13 @@ pub struct ClusterConfig {
     /// SHA-256 over the key slots, in the order of their numbers.
     pub slots: Digest,
     /// SHA-256 of the member list record.
-    pub roster: Digest,
+    pub member_list: Digest,
     /// SHA-256 of the custodians record.
     pub custodians: Digest,
     /// SHA-256 of the sealed keyring record.
     pub keyring: Digest,
     /// The custodians' mandate, which allows a new generation. None unless this config begins a generation.
-    pub mandate: Option<Box<SignedRecoveryGrant>>,
+    pub mandate: Option<Box<SignedMandate>>,
     /// The custodians' consent to other custodians or shares. None in a config that keeps both.
     pub resharing: Option<Box<SignedResharing>>,
 }
@@ -49,7 +49,7 @@ pub struct ClusterConfig {
 impl ClusterConfig {
     pub fn signed_bytes(&self) -> Vec<u8> {
         let mut w = Writer::default();
-        w.raw(LINK_DOMAIN);
+        w.raw(CONFIG_DOMAIN);
         self.write(&mut w);
         w.into_bytes()
     }
@@ -65,12 +65,12 @@ impl Canonical for ClusterConfig {
         };
         w.u16(format).raw(&self.lineage.0).u64(self.generation).u64(self.number).raw(&self.previous.0);
         w.u32(self.root).u64(self.seal_epoch).u32(self.txn_key.number).raw(&self.txn_key.public.0);
-        for digest in [&self.root_commitment, &self.slots, &self.roster, &self.custodians, &self.keyring] {
+        for digest in [&self.root_commitment, &self.slots, &self.member_list, &self.custodians, &self.keyring] {
             w.raw(&digest.0);
         }
         match (&self.mandate, &self.resharing) {
-            (Some(mandate), _) => _ = w.lp(&mandate.to_bytes()),
-            (None, Some(resharing)) => _ = w.lp(&resharing.to_bytes()),
+            (Some(mandate), _) => _ = w.len_prefixed(&mandate.to_bytes()),
+            (None, Some(resharing)) => _ = w.len_prefixed(&resharing.to_bytes()),
             (None, None) => {}
         }
     }
@@ -89,15 +89,15 @@ impl Canonical for ClusterConfig {
             txn_key: TxnKey { number: r.u32()?, public: Canonical::read(r)? },
             root_commitment: Digest::read(r)?,
             slots: Digest::read(r)?,
-            roster: Digest::read(r)?,
+            member_list: Digest::read(r)?,
             custodians: Digest::read(r)?,
             keyring: Digest::read(r)?,
             mandate: match format == FORMAT_MANDATED {
-                true => Some(Box::new(SignedRecoveryGrant::from_bytes(r.lp(MANDATE_BYTES_MAX)?)?)),
+                true => Some(Box::new(SignedMandate::from_bytes(r.len_prefixed(MANDATE_BYTES_MAX)?)?)),
                 false => None,
             },
             resharing: match format == FORMAT_RESHARED {
-                true => Some(Box::new(SignedResharing::from_bytes(r.lp(RESHARING_BYTES_MAX)?)?)),
+                true => Some(Box::new(SignedResharing::from_bytes(r.len_prefixed(RESHARING_BYTES_MAX)?)?)),
                 false => None,
             },
         })
@@ -107,7 +107,7 @@ impl Canonical for ClusterConfig {
 /// A config with its signature: the value of its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedConfig {
-    pub header: ClusterConfig,
+    pub config: ClusterConfig,
     /// By the transaction key of the config before, or of the genesis.
     pub signature: Signature,
     /// By the survivor's identity key, over the same bytes. Only a config that begins a generation has it. Without it,
@@ -117,15 +117,15 @@ pub struct SignedConfig {
 
 impl Canonical for SignedConfig {
     fn write(&self, w: &mut Writer) {
-        self.header.write(w);
+        self.config.write(w);
         self.signature.write(w);
         if let Some(survivor) = &self.survivor {
             survivor.write(w);
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (header, signature) = (ClusterConfig::read(r)?, Signature::read(r)?);
-        let survivor = header.mandate.is_some().then(|| Signature::read(r)).transpose()?;
-        Ok(SignedConfig { header, signature, survivor })
+        let (config, signature) = (ClusterConfig::read(r)?, Signature::read(r)?);
+        let survivor = config.mandate.is_some().then(|| Signature::read(r)).transpose()?;
+        Ok(SignedConfig { config, signature, survivor })
     }
 }

@@ -46,7 +46,7 @@ pub trait Canonical: Sized {
     fn from_bytes(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes);
         let value = Self::read(&mut r)?;
-        r.end()?;
+        r.expect_end()?;
         Ok(value)
     }
 }
@@ -56,7 +56,7 @@ pub struct Writer(Vec<u8>);
 
 impl Writer {
     /// Allocates `bytes` bytes at once: a buffer that grows would leave copies of a secret behind.
-    pub fn with_room(bytes: usize) -> Self {
+    pub fn with_capacity(bytes: usize) -> Self {
         Writer(Vec::with_capacity(bytes))
     }
     pub fn u8(&mut self, x: u8) -> &mut Self {
@@ -85,7 +85,7 @@ impl Writer {
     ///
     /// # Panics
     /// If `x` has 4 GiB or more. All our values are limited to less.
-    pub fn lp(&mut self, x: &[u8]) -> &mut Self {
+    pub fn len_prefixed(&mut self, x: &[u8]) -> &mut Self {
         self.u32(u32::try_from(x.len()).expect("a bounded value is shorter than 4 GiB"));
         self.raw(x)
     }
@@ -150,7 +150,7 @@ impl<'a> Reader<'a> {
         }
     }
     /// `LP(x)` of at most `bytes_max` bytes.
-    pub fn lp(&mut self, bytes_max: usize) -> Result<&'a [u8], Malformed> {
+    pub fn len_prefixed(&mut self, bytes_max: usize) -> Result<&'a [u8], Malformed> {
         let n = self.u32()? as usize;
         if n > bytes_max {
             return Err(Malformed::Oversize);
@@ -159,7 +159,7 @@ impl<'a> Reader<'a> {
     }
     /// `LP` of UTF-8 text of at most `bytes_max` bytes.
     pub fn text(&mut self, bytes_max: usize) -> Result<&'a str, Malformed> {
-        std::str::from_utf8(self.lp(bytes_max)?).map_err(|_| Malformed::Unknown)
+        std::str::from_utf8(self.len_prefixed(bytes_max)?).map_err(|_| Malformed::Unknown)
     }
     /// A u32 count of at most `count_max`, then that many items.
     pub fn list<T: Canonical>(&mut self, count_max: usize) -> Result<Vec<T>, Malformed> {
@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
         Ok(if self.bool()? { Some(T::read(self)?) } else { None })
     }
     /// Fails if bytes are left.
-    pub fn end(&self) -> Result<(), Malformed> {
+    pub fn expect_end(&self) -> Result<(), Malformed> {
         if self.0.is_empty() { Ok(()) } else { Err(Malformed::Trailing) }
     }
 }
@@ -184,16 +184,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_a_length_that_is_not_there() {
-        assert_eq!(Reader::new(&[0, 0, 0, 9, 1]).lp(100), Err(Malformed::Short));
-        assert_eq!(Reader::new(&[0xff; 8]).lp(100), Err(Malformed::Oversize));
+    fn refuses_truncated_oversize_and_unknown_values() {
+        assert_eq!(Reader::new(&[0, 0, 0, 9, 1]).len_prefixed(100), Err(Malformed::Short));
+        assert_eq!(Reader::new(&[0xff; 8]).len_prefixed(100), Err(Malformed::Oversize));
         assert_eq!(Reader::new(&[2]).bool(), Err(Malformed::Unknown));
     }
 
     #[test]
-    fn refuses_what_follows_the_end() {
+    fn refuses_trailing_bytes() {
         let mut r = Reader::new(&[1, 2]);
         assert_eq!(r.u8(), Ok(1));
-        assert_eq!(r.end(), Err(Malformed::Trailing));
+        assert_eq!(r.expect_end(), Err(Malformed::Trailing));
     }
 }

@@ -19,11 +19,11 @@ pub struct Fresh<const N: usize>([u8; N]);
 
 impl<const N: usize> Fresh<N> {
     /// Takes bytes that an entropy source has just drawn. The name makes the callers easy to find.
-    pub fn drawn(bytes: [u8; N]) -> Self {
+    pub fn from_entropy(bytes: [u8; N]) -> Self {
         Fresh(bytes)
     }
 
-    pub fn spend(self) -> [u8; N] {
+    pub fn into_bytes(self) -> [u8; N] {
         self.0
     }
 }
@@ -35,8 +35,8 @@ impl<const N: usize> Fresh<N> {
 pub struct Drbg(Box<ChaCha20Rng>);
 
 impl Drbg {
-    pub fn grow(seed: Fresh<32>) -> Self {
-        Drbg(Box::new(ChaCha20Rng::from_seed(seed.spend())))
+    pub fn from_seed(seed: Fresh<32>) -> Self {
+        Drbg(Box::new(ChaCha20Rng::from_seed(seed.into_bytes())))
     }
 
     pub fn fresh<const N: usize>(&mut self) -> Fresh<N> {

@@ -1,7 +1,7 @@
 //! Errors, by who must act next: the caller changes the request, the caller retries, or an operator looks.
 
 use crate::algorithm::{Algorithm, Purpose};
-use crate::custody::ceremony::{ShareRefused, ShareWhy};
+use crate::custody::ceremony::{ShareRefusalReason, ShareRefused};
 use crate::name::{BadName, NodeId, RequestId, TxnId};
 use crate::policy::Unauthenticated;
 use crate::time::UnixMs;
@@ -26,10 +26,10 @@ pub enum Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Unauthenticated(why) => write!(f, "not authenticated: {why}"),
+            Error::Unauthenticated(reason) => write!(f, "not authenticated: {reason}"),
             Error::Denied => f.write_str("denied: your rights do not allow this, or your certificate is denied"),
-            Error::InvalidRequest(why) => write!(f, "refused: {why}"),
-            Error::Unavailable(why) => write!(f, "unavailable: {why}"),
+            Error::InvalidRequest(reason) => write!(f, "refused: {reason}"),
+            Error::Unavailable(reason) => write!(f, "unavailable: {reason}"),
             Error::Internal(cause) => write!(f, "broken: {cause}"),
         }
     }
@@ -38,14 +38,14 @@ impl fmt::Display for Error {
 impl std::error::Error for Error {}
 
 impl From<InvalidRequest> for Error {
-    fn from(why: InvalidRequest) -> Self {
-        Error::InvalidRequest(why)
+    fn from(reason: InvalidRequest) -> Self {
+        Error::InvalidRequest(reason)
     }
 }
 
 impl From<UnavailableReason> for Error {
-    fn from(why: UnavailableReason) -> Self {
-        Error::Unavailable(why)
+    fn from(reason: UnavailableReason) -> Self {
+        Error::Unavailable(reason)
     }
 }
 
@@ -62,14 +62,14 @@ impl From<BadName> for Error {
 }
 
 impl From<Unauthenticated> for Error {
-    fn from(why: Unauthenticated) -> Self {
-        Error::Unauthenticated(why)
+    fn from(reason: Unauthenticated) -> Self {
+        Error::Unauthenticated(reason)
     }
 }
 
 impl From<ShareRefused> for Error {
-    fn from(why: ShareRefused) -> Self {
-        Error::InvalidRequest(InvalidRequest::Share(why))
+    fn from(reason: ShareRefused) -> Self {
+        Error::InvalidRequest(InvalidRequest::Share(reason))
     }
 }
 
@@ -86,7 +86,7 @@ impl fmt::Display for InternalError {
 impl std::error::Error for InternalError {}
 
 /// A fieldless enum. Each variant has a number that is stored and a label that is displayed.
-macro_rules! words {
+macro_rules! labeled_enum {
     ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident = $code:literal $word:literal),+ $(,)? }) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -98,12 +98,12 @@ macro_rules! words {
             pub const ALL: &'static [$name] = &[$($name::$variant),+];
 
             /// The displayed label.
-            pub fn word(self) -> &'static str {
+            pub fn as_str(self) -> &'static str {
                 match self { $($name::$variant => $word),+ }
             }
 
-            pub fn from_word(word: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|one| one.word() == word)
+            pub fn from_label(as_str: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|one| one.as_str() == as_str)
             }
         }
 
@@ -119,7 +119,7 @@ macro_rules! words {
         }
     };
 }
-pub(crate) use words;
+pub(crate) use labeled_enum;
 
 /// Why the caller must change the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,15 +154,15 @@ pub enum InvalidRequest {
     /// A field is unreadable, missing, or contradicts another. Says what was expected.
     BadRequest(&'static str),
     /// The cluster never had the requested revision. Holds its newest one.
-    NeverReached(u64),
+    RevisionNeverReached(u64),
     /// Something else must be changed first; a whole sentence.
-    Unmet(&'static str),
+    FailedPrecondition(&'static str),
     /// Another node prevents the change. The text says why, with that node as its subject.
-    InTheWay(NodeId, &'static str),
+    BlockedByNode(NodeId, &'static str),
     /// A node in recovery mode has no address for these members, so it cannot ask whether they still run.
-    NotAsked(BTreeSet<NodeId>),
+    MissingPeerAddresses(BTreeSet<NodeId>),
     /// The node number belonged to the cluster before, and cannot be used again.
-    NumberServed(NodeId),
+    NodeIdReused(NodeId),
     /// Administrators must not use keys: the roles exclude each other.
     RolesExclude,
     /// The ciphertext is damaged, or of another key or context. Never says which.
@@ -210,7 +210,7 @@ pub enum ConfirmationRefused {
 }
 
 impl ConfirmationRefused {
-    pub fn sentence(self) -> &'static str {
+    pub fn message(self) -> &'static str {
         match self {
             Self::NoKey => "this call needs a security key, and none is registered for you",
             Self::Unreadable => {
@@ -228,12 +228,12 @@ impl ConfirmationRefused {
 }
 
 impl From<ConfirmationRefused> for Error {
-    fn from(why: ConfirmationRefused) -> Self {
-        Error::InvalidRequest(InvalidRequest::BadConfirmation(why))
+    fn from(reason: ConfirmationRefused) -> Self {
+        Error::InvalidRequest(InvalidRequest::BadConfirmation(reason))
     }
 }
 
-words! {
+labeled_enum! {
     /// The kind of an [`InvalidRequest`], for the audit log and for error details.
     InvalidRequestKind {
         AlreadyExists = 1 "already_exists",
@@ -293,19 +293,21 @@ impl InvalidRequest {
             InvalidRequest::TooLong(_) | InvalidRequest::FieldTooLong(..) => InvalidRequestKind::TooLong,
             InvalidRequest::BadName(_) | InvalidRequest::BadNameIn(..) => InvalidRequestKind::BadName,
             InvalidRequest::BadRequest(_)
-            | InvalidRequest::NeverReached(_)
-            | InvalidRequest::Unmet(_)
+            | InvalidRequest::RevisionNeverReached(_)
+            | InvalidRequest::FailedPrecondition(_)
             | InvalidRequest::BadField(..)
             | InvalidRequest::WrongPurpose(..)
             | InvalidRequest::NeedsUpgrade
-            | InvalidRequest::InTheWay(..)
-            | InvalidRequest::NotAsked(_)
-            | InvalidRequest::NumberServed(_) => InvalidRequestKind::BadRequest,
+            | InvalidRequest::BlockedByNode(..)
+            | InvalidRequest::MissingPeerAddresses(_)
+            | InvalidRequest::NodeIdReused(_) => InvalidRequestKind::BadRequest,
             InvalidRequest::RolesExclude => InvalidRequestKind::RolesExclude,
             InvalidRequest::Undecryptable => InvalidRequestKind::Undecryptable,
             InvalidRequest::AlreadyInitialized => InvalidRequestKind::AlreadyInitialized,
             InvalidRequest::NoCeremony => InvalidRequestKind::NoCeremony,
-            InvalidRequest::Share(why) if why.why == ShareWhy::Complete => InvalidRequestKind::ShareNotNeeded,
+            InvalidRequest::Share(reason) if reason.reason == ShareRefusalReason::Complete => {
+                InvalidRequestKind::ShareNotNeeded
+            }
             InvalidRequest::Share(_) => InvalidRequestKind::Share,
             InvalidRequest::Unapproved(..) => InvalidRequestKind::Unapproved,
             InvalidRequest::OwnRequest => InvalidRequestKind::OwnRequest,
@@ -332,14 +334,14 @@ impl fmt::Display for InvalidRequest {
             InvalidRequest::Protected => "the key is protected against destruction",
             InvalidRequest::BadSignature => "the signature is not valid for this data and this version of the key",
             InvalidRequest::Unconfirmed => "this call must be confirmed with your security key",
-            InvalidRequest::BadConfirmation(why) => why.sentence(),
+            InvalidRequest::BadConfirmation(reason) => reason.message(),
             InvalidRequest::NeedsUpgrade => {
                 "this needs a higher feature level: install this release on every member, and start those that are down"
             }
-            InvalidRequest::BadField(field, why) => return write!(f, "{field} {why}"),
+            InvalidRequest::BadField(field, reason) => return write!(f, "{field} {reason}"),
             InvalidRequest::FieldTooLong(field, most) => return write!(f, "{field} is too long: {most} bytes at most"),
             InvalidRequest::WrongPurpose(algorithm, purpose) => {
-                return write!(f, "a key with the algorithm {} cannot {}", algorithm.word(), purpose.word());
+                return write!(f, "a key with the algorithm {} cannot {}", algorithm.as_str(), purpose.as_str());
             }
             InvalidRequest::BelowMinimum => "the version is below the lowest one that still decrypts",
             InvalidRequest::BadVersion => "the key has no such version, or that version cannot be chosen",
@@ -362,12 +364,12 @@ impl fmt::Display for InvalidRequest {
             InvalidRequest::BadName(bad) => return bad.fmt(f),
             InvalidRequest::BadNameIn(field, bad) => return write!(f, "{field}: {bad}"),
             InvalidRequest::BadRequest(wanted) => return write!(f, "bad request; wanted {wanted}"),
-            InvalidRequest::NeverReached(_) => {
+            InvalidRequest::RevisionNeverReached(_) => {
                 "bad request; wanted a revision that the cluster has reached: it never had this one"
             }
-            InvalidRequest::Unmet(sentence) => sentence,
-            InvalidRequest::InTheWay(node, why) => return write!(f, "node {node} {why}"),
-            InvalidRequest::NotAsked(nodes) => {
+            InvalidRequest::FailedPrecondition(sentence) => sentence,
+            InvalidRequest::BlockedByNode(node, reason) => return write!(f, "node {node} {reason}"),
+            InvalidRequest::MissingPeerAddresses(nodes) => {
                 let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
                 return write!(
                     f,
@@ -377,14 +379,14 @@ impl fmt::Display for InvalidRequest {
                     nodes.join(",")
                 );
             }
-            InvalidRequest::NumberServed(node) => {
+            InvalidRequest::NodeIdReused(node) => {
                 return write!(
                     f,
                     "node {node}, or its key, belonged to this cluster before: take a host with a new number and new \
                      certificates"
                 );
             }
-            InvalidRequest::Share(why) => return why.fmt(f),
+            InvalidRequest::Share(reason) => return reason.fmt(f),
             InvalidRequest::LastHsm => {
                 "custodians need an HSM to open the cluster: two of the remaining nodes must each have a slot that its \
                  own HSM unlocks now; with only one such HSM, its loss would lose all keys"
@@ -425,15 +427,15 @@ pub enum UnavailableReason {
     /// The audit log cannot be written.
     AuditLogFull,
     /// Another membership change was made meanwhile, or is still in progress.
-    Moving,
+    MembersChanging,
     /// The node received its state from another node, and too few nodes have confirmed that state yet. It cannot be unsealed.
     Unproven,
     /// The node would have to retire itself, and could not tell which nodes have learned of it.
-    Leaving,
+    CannotRetireSelf,
     /// This node is unsealed and did not accept the next root key. Nothing was changed.
-    NotTaken(NodeId),
+    RootKeyNotAccepted(NodeId),
     /// The node's HSM does not work.
-    HsmAway,
+    HsmUnavailable,
     /// The node's HSM unlocks none of the slots.
     NoSlot,
     /// Custodians need an HSM to open the cluster, and the node has none that can.
@@ -444,7 +446,7 @@ pub enum UnavailableReason {
     Unknown(TxnId),
 }
 
-words! {
+labeled_enum! {
     /// The kind of an [`UnavailableReason`], for the audit log and for error details.
     UnavailableKind {
         Sealed = 1 "sealed",
@@ -470,7 +472,7 @@ words! {
 
 impl UnavailableReason {
     /// Parses why a node cannot be unsealed, from the label of its kind, as another node reports it.
-    pub fn not_opened(word: &str) -> Option<UnavailableReason> {
+    pub fn from_unseal_failure_code(code: &str) -> Option<UnavailableReason> {
         let all = [
             UnavailableReason::Sealed,
             UnavailableReason::NotInitialized,
@@ -481,10 +483,10 @@ impl UnavailableReason {
             UnavailableReason::AuditLogFull,
             UnavailableReason::AuditLogLost,
             UnavailableReason::Unproven,
-            UnavailableReason::HsmAway,
+            UnavailableReason::HsmUnavailable,
             UnavailableReason::WithoutHsm,
         ];
-        all.into_iter().find(|why| why.kind().word() == word)
+        all.into_iter().find(|reason| reason.kind().as_str() == code)
     }
 
     pub fn kind(self) -> UnavailableKind {
@@ -498,11 +500,11 @@ impl UnavailableReason {
             UnavailableReason::Contended => UnavailableKind::Contended,
             UnavailableReason::Behind => UnavailableKind::Behind,
             UnavailableReason::AuditLogFull => UnavailableKind::AuditLogFull,
-            UnavailableReason::Moving => UnavailableKind::Moving,
+            UnavailableReason::MembersChanging => UnavailableKind::Moving,
             UnavailableReason::Unproven => UnavailableKind::Unproven,
-            UnavailableReason::Leaving => UnavailableKind::Leaving,
-            UnavailableReason::NotTaken(_) => UnavailableKind::NotTaken,
-            UnavailableReason::HsmAway => UnavailableKind::HsmAway,
+            UnavailableReason::CannotRetireSelf => UnavailableKind::Leaving,
+            UnavailableReason::RootKeyNotAccepted(_) => UnavailableKind::NotTaken,
+            UnavailableReason::HsmUnavailable => UnavailableKind::HsmAway,
             UnavailableReason::NoSlot => UnavailableKind::NoSlot,
             UnavailableReason::WithoutHsm => UnavailableKind::WithoutHsm,
             UnavailableReason::AuditLogLost => UnavailableKind::AuditLogLost,
@@ -523,7 +525,7 @@ impl fmt::Display for UnavailableReason {
             UnavailableReason::Contended => "other calls keep changing the same data; try again",
             UnavailableReason::Behind => "the node has not reached that revision yet",
             UnavailableReason::AuditLogFull => "the audit book cannot be written",
-            UnavailableReason::Moving => {
+            UnavailableReason::MembersChanging => {
                 "another change of members is under way; try again when it is done, or remove the node that it waits \
                  for"
             }
@@ -531,8 +533,8 @@ impl fmt::Display for UnavailableReason {
                 "the node received a snapshot, and too few nodes have confirmed yet that they have the same state, so \
                  it cannot be opened; start the other nodes, or open another node first"
             }
-            UnavailableReason::Leaving => "a node cannot retire itself; ask another node",
-            UnavailableReason::HsmAway => "the node's HSM does not work; the node's log says why",
+            UnavailableReason::CannotRetireSelf => "a node cannot retire itself; ask another node",
+            UnavailableReason::HsmUnavailable => "the node's HSM does not work; the node's log says why",
             UnavailableReason::NoSlot => {
                 "the node's HSM unlocks none of the slots; add one for it, or let custodians open the node"
             }
@@ -544,7 +546,7 @@ impl fmt::Display for UnavailableReason {
                 "the audit book lacks records that the cluster knows, so the node cannot be opened; put the book's \
                  files back, or replace the node"
             }
-            UnavailableReason::NotTaken(node) => {
+            UnavailableReason::RootKeyNotAccepted(node) => {
                 return write!(
                     f,
                     "node {node} is open but did not accept the next root key; nothing was changed: try again, and \

@@ -3,7 +3,7 @@
 //! `docs/formats.md` lists the levels.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::record::{RecordKey, Table, View};
+use crate::record::{RecordKey, RecordView, Table};
 use std::fmt;
 
 /// A level, from 1. Its encoding must never change: every release must be able to recognize a level that is too high for it.
@@ -31,19 +31,19 @@ impl FeatureLevel {
     pub const SUPPORTED: FeatureLevel = FeatureLevel(7);
 
     /// The record that holds the cluster's level.
-    pub fn key() -> RecordKey {
-        RecordKey::only(Table::FeatureLevel)
+    pub fn record_key() -> RecordKey {
+        RecordKey::singleton(Table::FeatureLevel)
     }
 
     /// The level of the cluster in `view`.
-    pub fn of(view: &dyn View) -> FeatureLevel {
-        let stored = view.record(&FeatureLevel::key());
+    pub fn from_view(view: &dyn RecordView) -> FeatureLevel {
+        let stored = view.record(&FeatureLevel::record_key());
         // The state machine accepts no level that it cannot read.
         stored.and_then(|record| FeatureLevel::from_bytes(&record.value).ok()).unwrap_or(FeatureLevel::FIRST)
     }
 
     /// The level that a node reports in a message: 0 if its release does not know levels.
-    pub fn reported(level: u32) -> FeatureLevel {
+    pub fn from_reported(level: u32) -> FeatureLevel {
         FeatureLevel(level).max(FeatureLevel::FIRST)
     }
 }

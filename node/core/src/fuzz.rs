@@ -1,19 +1,20 @@
 //! Properties that must hold for every input of this crate's parsers. The test at the end of this file checks them with seeds and
 //! mutants, and `make fuzz` searches for inputs that break them.
 
-use crate::address::Announcement;
-use crate::audit::{AuditLogReader, AuditLogWriter, AuditRecord, Position, SignedHead};
+use crate::address::AddressAnnouncement;
+use crate::audit::{AuditLogPosition, AuditLogReader, AuditLogWriter, AuditRecord, SignedHead};
 use crate::ciphertext::{
-    CONTEXT_BYTES_MAX, CONTEXT_PAIRS_MAX, Ciphertext, Context, OVERHEAD_BYTES, PLAINTEXT_BYTES_MAX, StreamHeader, Suite,
+    CONTEXT_BYTES_MAX, CONTEXT_PAIRS_MAX, Ciphertext, EncryptionContext, OVERHEAD_BYTES, PLAINTEXT_BYTES_MAX,
+    StreamHeader, Suite,
 };
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::codec::{Canonical, Reader};
 use crate::crypto::SigningKey;
 use crate::custody::ceremony::{CeremonyKey, SignedCeremonyKey};
 use crate::custody::key_slot::KeySlot;
-use crate::custody::recovery_grant::{RecoveryGrant, SignedRecoveryGrant};
+use crate::custody::mandate::{Mandate, SignedMandate};
 use crate::custody::share::{Share, ShareFile};
-use crate::custody::transcript::{Transcript, Transcripts};
+use crate::custody::transcript::{Transcript, TranscriptFile};
 use crate::decide::RoleCursor;
 use crate::kem::{KemPublic, SealedBox};
 use crate::key::{Algorithm, KeyRecord, KeyState, KeyVersion, Labels};
@@ -27,11 +28,11 @@ use crate::policy::{DeniedRecord, GrantRecord, RoleBinding};
 use crate::record::{RecordKey, Table};
 use crate::secret::Secret32;
 use crate::security_key::{SecurityKeys, SshPublicKey, samples};
-use crate::snapshot::file::FileReader;
-use crate::snapshot::{CHUNK_BYTES_MAX, HEADER_BYTES_MAX, Part, Progress, SnapshotHeader};
-use crate::ticket::{Ticket, TicketRecord};
+use crate::snapshot::file::SnapshotFileReader;
+use crate::snapshot::{CHUNK_BYTES_MAX, HEADER_BYTES_MAX, SnapshotHeader, SnapshotPart, SnapshotProgress};
+use crate::ticket::{JoinTicket, TicketRecord};
 use crate::time::UnixMs;
-use crate::txn::{Batch, Checkpoint, Conflict, Effect, Outcome, Precondition, Put, SignedBatch, Txn};
+use crate::txn::{Checkpoint, Conflict, Effect, Precondition, Put, SignedBatch, Txn, TxnBatch, TxnOutcome};
 use crate::watermark::DurableWatermark;
 use std::fmt::Display;
 use std::str::FromStr;
@@ -40,40 +41,42 @@ use std::str::FromStr;
 pub type Target = (&'static str, fn(&[u8]));
 
 pub const TARGETS: &[Target] = &[
-    ("ciphertext", ciphertext),
-    ("stream-header", stream_header),
-    ("context", context),
-    ("share-file", share_file),
-    ("share-payload", share_payload),
-    ("ticket", ticket),
-    ("names", names),
-    ("transactions", transactions),
-    ("records", records),
-    ("roster-and-headers", roster_and_headers),
-    ("statements", statements),
-    ("book", book),
-    ("snapshot", snapshot),
-    ("snapshot-file", snapshot_file),
-    ("mark", mark),
-    ("security-key", security_key),
+    ("ciphertext", fuzz_ciphertext),
+    ("stream-header", fuzz_stream_header),
+    ("context", fuzz_context),
+    ("share-file", fuzz_share_file),
+    ("share-payload", fuzz_share_payload),
+    ("ticket", fuzz_ticket),
+    ("names", fuzz_names),
+    ("transactions", fuzz_transactions),
+    ("records", fuzz_records),
+    ("roster-and-headers", fuzz_member_list_and_configs),
+    ("statements", fuzz_signed_statements),
+    ("book", fuzz_audit_log),
+    ("snapshot", fuzz_snapshot),
+    ("snapshot-file", fuzz_snapshot_file),
+    ("mark", fuzz_watermark),
+    ("security-key", fuzz_security_key),
 ];
 
 /// Initial inputs that are not among the format vectors.
 pub fn seeds() -> Vec<Vec<u8>> {
-    let mut book = Vec::new();
-    let mut writer = AuditLogWriter::begin(Position::first(NodeId(1), None), &mut book);
-    writer.append(&mut page(), &mut book);
-    writer.sign(&identity(), UnixMs(2), &mut book);
-    writer.append(&mut page(), &mut book);
+    let mut audit_log = Vec::new();
+    let mut writer = AuditLogWriter::begin_file(AuditLogPosition::first(NodeId(1), None), &mut audit_log);
+    writer.append(&mut sample_audit_record(), &mut audit_log);
+    writer.append_signed_head(&node_signing_key(), UnixMs(2), &mut audit_log);
+    writer.append(&mut sample_audit_record(), &mut audit_log);
     let texts = [
         "purpose\nbackup\ntenant\nacme",
         "tenants/acme/keys/backup",
         "spiffe://acme.example/claviger/service/app",
         SHARE_FILE,
     ];
-    let values = [page().to_bytes(), txn().to_bytes(), key_record().to_bytes()];
-    let signed = samples::signed().into_iter().flat_map(|(key, signature)| [key.to_string().into_bytes(), signature]);
-    texts.map(|text| text.as_bytes().to_vec()).into_iter().chain(values).chain([book]).chain(signed).collect()
+    let values = [sample_audit_record().to_bytes(), sample_txn().to_bytes(), sample_key_record().to_bytes()];
+    let signed = samples::keys_and_signatures()
+        .into_iter()
+        .flat_map(|(key, signature)| [key.to_string().into_bytes(), signature]);
+    texts.map(|text| text.as_bytes().to_vec()).into_iter().chain(values).chain([audit_log]).chain(signed).collect()
 }
 
 const SHARE_FILE: &str = "claviger share, format 1
@@ -93,20 +96,20 @@ YWdlLWVuY3J5cHRpb24ub3JnL3YxCg==
 -----END AGE ENCRYPTED FILE-----
 ";
 
-fn txn() -> Txn {
-    let at = RecordKey::only(Table::MemberList);
+fn sample_txn() -> Txn {
+    let at = RecordKey::singleton(Table::MemberList);
     Txn {
         id: TxnId([3; 16]),
         txn_count: 4,
         decided_at: UnixMs(5),
         preconditions: vec![Precondition::Exact(at, 6), Precondition::AtLeast(UnixMs(7))],
         puts: vec![Put { key: at, value: vec![8; 40] }],
-        deletes: vec![RecordKey::only(Table::Keyring)],
+        deletes: vec![RecordKey::singleton(Table::Keyring)],
         effect: Effect::Tick { before: UnixMs(9), now: UnixMs(10) },
     }
 }
 
-fn key_record() -> KeyRecord {
+fn sample_key_record() -> KeyRecord {
     let version = |number: u32| KeyVersion::new(number, MaterialId([number as u8; 8]), UnixMs(1));
     let name = |text: &str| text.parse::<Segment>().expect("a segment");
     KeyRecord {
@@ -124,11 +127,11 @@ fn key_record() -> KeyRecord {
     }
 }
 
-fn identity() -> SigningKey {
+fn node_signing_key() -> SigningKey {
     SigningKey::from_seed(Secret32::copy_from(&[7; 32]).expect("32 bytes"))
 }
 
-fn page() -> AuditRecord {
+fn sample_audit_record() -> AuditRecord {
     AuditRecord {
         number: 0,
         time: UnixMs(1),
@@ -138,7 +141,7 @@ fn page() -> AuditRecord {
         operation: Some(Operation::Encrypt),
         resource: None,
         destination: None,
-        outcome: crate::audit::OutcomeWord::Pending,
+        outcome: crate::audit::OutcomeCode::Pending,
         revision: 3,
         count: 1,
         txn: None,
@@ -147,19 +150,19 @@ fn page() -> AuditRecord {
 }
 
 /// A value must have exactly the bytes that it was read from. If it had two forms, one could be signed and the other shown.
-fn canonical<T: Canonical>(bytes: &[u8]) {
+fn assert_canonical_bytes<T: Canonical>(bytes: &[u8]) {
     if let Ok(value) = T::from_bytes(bytes) {
         assert!(value.to_bytes() == bytes, "{} has two forms", std::any::type_name::<T>());
     }
 }
 
-fn exact<T: FromStr + Display>(text: &str) {
+fn assert_canonical_text<T: FromStr + Display>(text: &str) {
     if let Ok(value) = text.parse::<T>() {
         assert!(value.to_string() == text, "{} has two forms", std::any::type_name::<T>());
     }
 }
 
-fn ciphertext(bytes: &[u8]) {
+fn fuzz_ciphertext(bytes: &[u8]) {
     let Ok(sealed) = Ciphertext::parse(bytes) else { return };
     let header = sealed.header();
     assert!((OVERHEAD_BYTES..=OVERHEAD_BYTES + PLAINTEXT_BYTES_MAX).contains(&bytes.len()));
@@ -176,58 +179,58 @@ fn ciphertext(bytes: &[u8]) {
     assert!(bytes.starts_with(&parts.concat()), "the header is not what stands there");
 }
 
-fn stream_header(bytes: &[u8]) {
+fn fuzz_stream_header(bytes: &[u8]) {
     let Ok(stream) = StreamHeader::parse(bytes) else { return };
-    assert!(stream.as_bytes()[..] == *bytes && Suite::of(bytes) == Some(Suite::Stream), "a header has two forms");
+    assert!(stream.as_bytes()[..] == *bytes && Suite::detect(bytes) == Some(Suite::Stream), "a header has two forms");
     assert!(Ciphertext::parse(bytes).is_err(), "one is taken for the other");
 }
 
 /// Lines are names and values, alternating.
-fn context(bytes: &[u8]) {
+fn fuzz_context(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let lines: Vec<&str> = text.split('\n').collect();
     let mut pairs: Vec<(&str, &str)> = lines.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
-    let Ok(context) = Context::new(&pairs) else { return };
+    let Ok(context) = EncryptionContext::new(&pairs) else { return };
     assert!(pairs.len() <= CONTEXT_PAIRS_MAX);
     assert!(pairs.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= CONTEXT_BYTES_MAX);
     pairs.reverse();
-    assert!(Context::new(&pairs) == Ok(context), "the order of pairs matters");
+    assert!(EncryptionContext::new(&pairs) == Ok(context), "the order of pairs matters");
     if let Some(first) = pairs.first().copied() {
         pairs.push(first);
-        assert!(Context::new(&pairs).is_err(), "a name may stand twice");
+        assert!(EncryptionContext::new(&pairs).is_err(), "a name may stand twice");
     }
 }
 
-fn share_file(bytes: &[u8]) {
+fn fuzz_share_file(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
-        exact::<ShareFile>(text);
+        assert_canonical_text::<ShareFile>(text);
     }
 }
 
-fn share_payload(bytes: &[u8]) {
+fn fuzz_share_payload(bytes: &[u8]) {
     if let Ok(share) = Share::from_payload(bytes) {
         assert!(share.to_payload().expose() == bytes, "a payload has two forms");
     }
 }
 
 /// Pasted text may have white space around it, and nothing else.
-fn ticket(bytes: &[u8]) {
+fn fuzz_ticket(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    if let Ok(ticket) = Ticket::from_text(text) {
+    if let Ok(ticket) = JoinTicket::from_text(text) {
         assert!(ticket.to_text() == text.trim(), "a ticket has two forms");
     }
 }
 
-fn names(bytes: &[u8]) {
+fn fuzz_names(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    exact::<Segment>(text);
-    exact::<KeyName>(text);
-    exact::<Identity>(text);
-    exact::<Lineage>(text);
-    exact::<Digest>(text);
-    exact::<Signature>(text);
-    exact::<CeremonyId>(text);
-    exact::<RequestId>(text);
+    assert_canonical_text::<Segment>(text);
+    assert_canonical_text::<KeyName>(text);
+    assert_canonical_text::<Identity>(text);
+    assert_canonical_text::<Lineage>(text);
+    assert_canonical_text::<Digest>(text);
+    assert_canonical_text::<Signature>(text);
+    assert_canonical_text::<CeremonyId>(text);
+    assert_canonical_text::<RequestId>(text);
     if text.parse::<KeyName>().is_ok() || text.parse::<Identity>().is_ok() {
         assert!(
             text.bytes().all(|b| b.is_ascii_graphic() && !b.is_ascii_uppercase()),
@@ -236,48 +239,48 @@ fn names(bytes: &[u8]) {
     }
 }
 
-fn transactions(bytes: &[u8]) {
-    canonical::<SignedBatch>(bytes);
-    canonical::<Batch>(bytes);
-    canonical::<Txn>(bytes);
-    canonical::<Effect>(bytes);
-    canonical::<Checkpoint>(bytes);
-    canonical::<Outcome>(bytes);
-    canonical::<Conflict>(bytes);
+fn fuzz_transactions(bytes: &[u8]) {
+    assert_canonical_bytes::<SignedBatch>(bytes);
+    assert_canonical_bytes::<TxnBatch>(bytes);
+    assert_canonical_bytes::<Txn>(bytes);
+    assert_canonical_bytes::<Effect>(bytes);
+    assert_canonical_bytes::<Checkpoint>(bytes);
+    assert_canonical_bytes::<TxnOutcome>(bytes);
+    assert_canonical_bytes::<Conflict>(bytes);
 }
 
-fn records(bytes: &[u8]) {
-    canonical::<RecordKey>(bytes);
-    canonical::<KeyRecord>(bytes);
-    canonical::<RoleBinding>(bytes);
-    canonical::<GrantRecord>(bytes);
-    canonical::<DeniedRecord>(bytes);
-    canonical::<TicketRecord>(bytes);
-    canonical::<RoleCursor>(bytes);
-    canonical::<AuditRecord>(bytes);
+fn fuzz_records(bytes: &[u8]) {
+    assert_canonical_bytes::<RecordKey>(bytes);
+    assert_canonical_bytes::<KeyRecord>(bytes);
+    assert_canonical_bytes::<RoleBinding>(bytes);
+    assert_canonical_bytes::<GrantRecord>(bytes);
+    assert_canonical_bytes::<DeniedRecord>(bytes);
+    assert_canonical_bytes::<TicketRecord>(bytes);
+    assert_canonical_bytes::<RoleCursor>(bytes);
+    assert_canonical_bytes::<AuditRecord>(bytes);
 }
 
-fn roster_and_headers(bytes: &[u8]) {
-    canonical::<ClusterConfig>(bytes);
-    canonical::<RecoveryGrant>(bytes);
-    canonical::<SignedRecoveryGrant>(bytes);
-    canonical::<SignedConfig>(bytes);
-    canonical::<MemberList>(bytes);
-    canonical::<Custodians>(bytes);
-    canonical::<Genesis>(bytes);
-    canonical::<SignedGenesis>(bytes);
-    canonical::<Countersignature>(bytes);
+fn fuzz_member_list_and_configs(bytes: &[u8]) {
+    assert_canonical_bytes::<ClusterConfig>(bytes);
+    assert_canonical_bytes::<Mandate>(bytes);
+    assert_canonical_bytes::<SignedMandate>(bytes);
+    assert_canonical_bytes::<SignedConfig>(bytes);
+    assert_canonical_bytes::<MemberList>(bytes);
+    assert_canonical_bytes::<Custodians>(bytes);
+    assert_canonical_bytes::<Genesis>(bytes);
+    assert_canonical_bytes::<SignedGenesis>(bytes);
+    assert_canonical_bytes::<Countersignature>(bytes);
 }
 
-fn statements(bytes: &[u8]) {
-    canonical::<CeremonyKey>(bytes);
-    canonical::<Transcript>(bytes);
-    canonical::<Transcripts>(bytes);
-    canonical::<KeySlot>(bytes);
-    canonical::<KemPublic>(bytes);
-    canonical::<SealedBox>(bytes);
-    canonical::<SignedHead>(bytes);
-    canonical::<Announcement>(bytes);
+fn fuzz_signed_statements(bytes: &[u8]) {
+    assert_canonical_bytes::<CeremonyKey>(bytes);
+    assert_canonical_bytes::<Transcript>(bytes);
+    assert_canonical_bytes::<TranscriptFile>(bytes);
+    assert_canonical_bytes::<KeySlot>(bytes);
+    assert_canonical_bytes::<KemPublic>(bytes);
+    assert_canonical_bytes::<SealedBox>(bytes);
+    assert_canonical_bytes::<SignedHead>(bytes);
+    assert_canonical_bytes::<AddressAnnouncement>(bytes);
     if let (Ok(key), Some((signature, _))) = (CeremonyKey::from_bytes(bytes), bytes.split_first_chunk::<64>()) {
         let signed = SignedCeremonyKey { key, signature: Signature(*signature) };
         assert!(!signed.verify(&VerifyingKey([7; 32])), "a signature out of nothing");
@@ -285,48 +288,48 @@ fn statements(bytes: &[u8]) {
 }
 
 /// An audit log gives the same result whether it is read at once or in two parts.
-fn book(bytes: &[u8]) {
-    let key = identity().public();
+fn fuzz_audit_log(bytes: &[u8]) {
+    let key = node_signing_key().public_key();
     let read = |parts: [&[u8]; 2]| {
-        let (mut reader, mut pages) = (AuditLogReader::new(key, None), Vec::new());
-        let read = parts.iter().try_for_each(|part| reader.feed(part, &mut |page| pages.push(page.number)));
-        (read.is_ok(), pages)
+        let (mut reader, mut numbers) = (AuditLogReader::new(key, None), Vec::new());
+        let read = parts.iter().try_for_each(|part| reader.feed(part, &mut |record| numbers.push(record.number)));
+        (read.is_ok(), numbers)
     };
     let cut = bytes.first().map_or(0, |first| usize::from(*first) % (bytes.len() + 1));
-    let (whole, pages) = read([bytes, &[]]);
+    let (whole, numbers) = read([bytes, &[]]);
     assert!(
-        (whole, &pages) == (read([&bytes[..cut], &bytes[cut..]]).0, &pages),
+        (whole, &numbers) == (read([&bytes[..cut], &bytes[cut..]]).0, &numbers),
         "it matters how a book is handed over"
     );
-    assert!(pages.windows(2).all(|two| two[1] == two[0] + 1), "pages out of order");
+    assert!(numbers.windows(2).all(|two| two[1] == two[0] + 1), "pages out of order");
 }
 
 /// A whole snapshot from a sender that chains arbitrary parts with valid hashes. Accepted pairs must ascend, and must
 /// be counted.
-fn snapshot(bytes: &[u8]) {
-    canonical::<SnapshotHeader>(bytes);
-    canonical::<Part>(bytes);
+fn fuzz_snapshot(bytes: &[u8]) {
+    assert_canonical_bytes::<SnapshotHeader>(bytes);
+    assert_canonical_bytes::<SnapshotPart>(bytes);
     let mut r = Reader::new(bytes);
-    let Ok(Ok(header)) = r.lp(HEADER_BYTES_MAX).map(SnapshotHeader::from_bytes) else { return };
-    let (mut progress, mut pairs) = (Progress::begin(header.image()), Vec::new());
-    while let (Ok(part), Ok(_)) = (r.lp(CHUNK_BYTES_MAX), r.array::<32>()) {
-        let link = progress.link(part);
-        match progress.take(part, &link) {
-            Ok(Part::Chunk(chunk)) => pairs.extend(chunk.pairs.into_iter().map(|pair| (pair.table, pair.key))),
-            Ok(Part::End(end)) => assert!(end.pairs == pairs.len() as u64, "an end that does not fit"),
+    let Ok(Ok(header)) = r.len_prefixed(HEADER_BYTES_MAX).map(SnapshotHeader::from_bytes) else { return };
+    let (mut progress, mut pairs) = (SnapshotProgress::new(header.snapshot_id()), Vec::new());
+    while let (Ok(part), Ok(_)) = (r.len_prefixed(CHUNK_BYTES_MAX), r.array::<32>()) {
+        let link = progress.next_digest(part);
+        match progress.accept_part(part, &link) {
+            Ok(SnapshotPart::Chunk(chunk)) => pairs.extend(chunk.pairs.into_iter().map(|pair| (pair.table, pair.key))),
+            Ok(SnapshotPart::End(end)) => assert!(end.pairs == pairs.len() as u64, "an end that does not fit"),
             // A refused part must not affect the next one.
             Err(_) => {}
         }
     }
     assert!(progress.pairs == pairs.len() as u64, "what is refused was counted");
     assert!(pairs.windows(2).all(|two| two[0] < two[1]), "pairs out of order");
-    assert!(Progress::from_bytes(&progress.to_bytes()) == Ok(progress), "it is not kept as it is");
+    assert!(SnapshotProgress::from_bytes(&progress.to_bytes()) == Ok(progress), "it is not kept as it is");
 }
 
 /// A snapshot file gives the same result however it is split. No fuzzed file is accepted, because none is signed.
-fn snapshot_file(bytes: &[u8]) {
+fn fuzz_snapshot_file(bytes: &[u8]) {
     let read = |cut: usize| {
-        let mut reader = FileReader::default();
+        let mut reader = SnapshotFileReader::default();
         reader.feed(&bytes[..cut]).and_then(|_| reader.feed(&bytes[cut..]))?;
         reader.finish().map(|inspected| inspected.header)
     };
@@ -335,18 +338,18 @@ fn snapshot_file(bytes: &[u8]) {
     assert!(whole.is_err(), "a file that nobody signed is believed");
 }
 
-fn security_key(bytes: &[u8]) {
-    canonical::<SecurityKeys>(bytes);
+fn fuzz_security_key(bytes: &[u8]) {
+    assert_canonical_bytes::<SecurityKeys>(bytes);
     if let Ok(key) = String::from_utf8_lossy(bytes).parse::<SshPublicKey>() {
         assert_eq!(key.to_string().parse(), Ok(key));
     }
-    let keys = samples::signed().map(|(key, _)| key);
+    let keys = samples::keys_and_signatures().map(|(key, _)| key);
     let other = [samples::MESSAGE, b"."].concat();
     assert!(SshPublicKey::verify_any(keys.iter(), &other, bytes).is_err(), "no key has signed this message");
 }
 
-fn mark(bytes: &[u8]) {
-    canonical::<DurableWatermark>(bytes);
+fn fuzz_watermark(bytes: &[u8]) {
+    assert_canonical_bytes::<DurableWatermark>(bytes);
 }
 
 #[cfg(test)]
@@ -354,32 +357,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holds_for_seeds_and_mutants() {
-        let seeds: Vec<_> = seeds().into_iter().chain(claviger_fuzz::vectors()).collect();
-        claviger_fuzz::exercise(TARGETS, &seeds, 4_000);
+    fn fuzz_properties_hold_for_seeds_and_mutants() {
+        let seeds: Vec<_> = seeds().into_iter().chain(claviger_fuzz::seeds_from_vectors()).collect();
+        claviger_fuzz::run_targets(TARGETS, &seeds, 4_000);
     }
 
-    type Reads = fn(&[u8]) -> bool;
+    type ParsesFn = fn(&[u8]) -> bool;
 
     /// Each format must be read at least once. Otherwise its target checks nothing.
     #[test]
-    fn seeds_are_read() {
-        let all: Vec<_> = seeds().into_iter().chain(claviger_fuzz::vectors()).collect();
+    fn every_format_has_a_valid_seed() {
+        let all: Vec<_> = seeds().into_iter().chain(claviger_fuzz::seeds_from_vectors()).collect();
         let text = |seed: &[u8]| String::from_utf8(seed.to_vec()).unwrap_or_default();
-        let read: [(&str, Reads); 14] = [
+        let read: [(&str, ParsesFn); 14] = [
             ("ciphertext", |b| Ciphertext::parse(b).is_ok()),
             ("share payload", |b| Share::from_payload(b).is_ok()),
             ("signed batch", |b| SignedBatch::from_bytes(b).is_ok()),
             ("transaction", |b| Txn::from_bytes(b).is_ok()),
             ("genesis", |b| Genesis::from_bytes(b).is_ok()),
             ("header link", |b| SignedConfig::from_bytes(b).is_ok()),
-            ("mandate", |b| SignedRecoveryGrant::from_bytes(b).is_ok()),
+            ("mandate", |b| SignedMandate::from_bytes(b).is_ok()),
             ("slot", |b| KeySlot::from_bytes(b).is_ok()),
             ("page", |b| AuditRecord::from_bytes(b).is_ok()),
             ("stream header", |b| StreamHeader::parse(b).is_ok()),
-            ("announcement", |b| Announcement::from_bytes(b).is_ok()),
+            ("announcement", |b| AddressAnnouncement::from_bytes(b).is_ok()),
             ("snapshot header", |b| SnapshotHeader::from_bytes(b).is_ok()),
-            ("whole snapshot", whole_snapshot),
+            ("whole snapshot", is_whole_snapshot),
             ("mark", |b| DurableWatermark::from_bytes(b).is_ok()),
         ];
         for (what, reads) in read {
@@ -387,13 +390,13 @@ mod tests {
         }
         assert!(all.iter().any(|seed| text(seed).parse::<ShareFile>().is_ok()), "no seed is a share file");
         assert!(all.iter().any(|seed| text(seed).parse::<KeyName>().is_ok()), "no seed is a key name");
-        assert!(all.iter().any(|seed| Ticket::from_text(&text(seed)).is_ok()), "no seed is a ticket");
+        assert!(all.iter().any(|seed| JoinTicket::from_text(&text(seed)).is_ok()), "no seed is a ticket");
     }
 
-    fn whole_snapshot(bytes: &[u8]) -> bool {
+    fn is_whole_snapshot(bytes: &[u8]) -> bool {
         let mut r = Reader::new(bytes);
-        let header = r.lp(HEADER_BYTES_MAX).and_then(SnapshotHeader::from_bytes);
-        let first = r.lp(CHUNK_BYTES_MAX).and_then(Part::from_bytes);
-        header.is_ok() && matches!(first, Ok(Part::Chunk(_)))
+        let header = r.len_prefixed(HEADER_BYTES_MAX).and_then(SnapshotHeader::from_bytes);
+        let first = r.len_prefixed(CHUNK_BYTES_MAX).and_then(SnapshotPart::from_bytes);
+        header.is_ok() && matches!(first, Ok(SnapshotPart::Chunk(_)))
     }
 }

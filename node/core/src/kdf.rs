@@ -101,54 +101,54 @@ pub const SU_BYTES: usize = SALT_BYTES + TAG_BYTES;
 /// A derivation context: the number of its fields in one byte, then the fields. Integers are big-endian, ids and hashes as they
 /// are, everything else is `LP`.
 #[derive(Clone)]
-pub struct Ctx(Vec<u8>);
+pub struct KdfContext(Vec<u8>);
 
-impl Ctx {
+impl KdfContext {
     pub fn new() -> Self {
         let mut bytes = Vec::with_capacity(128);
         bytes.push(0);
-        Ctx(bytes)
+        KdfContext(bytes)
     }
     pub fn u8(self, x: u8) -> Self {
-        self.fixed(&[x])
+        self.fixed_width(&[x])
     }
     pub fn u16(self, x: u16) -> Self {
-        self.fixed(&x.to_be_bytes())
+        self.fixed_width(&x.to_be_bytes())
     }
     pub fn u32(self, x: u32) -> Self {
-        self.fixed(&x.to_be_bytes())
+        self.fixed_width(&x.to_be_bytes())
     }
     pub fn u64(self, x: u64) -> Self {
-        self.fixed(&x.to_be_bytes())
+        self.fixed_width(&x.to_be_bytes())
     }
     /// A field of fixed width: an id, a hash, a key.
-    pub fn fixed(mut self, x: &[u8]) -> Self {
+    pub fn fixed_width(mut self, x: &[u8]) -> Self {
         self.0[0] += 1;
         self.0.extend_from_slice(x);
         self
     }
     /// A field of variable width: `LP(x)`.
-    pub fn lp(mut self, x: &[u8]) -> Self {
+    pub fn len_prefixed(mut self, x: &[u8]) -> Self {
         let width = u32::try_from(x.len()).expect("a bounded value is shorter than 4 GiB");
         self.0.extend_from_slice(&width.to_be_bytes());
-        self.fixed(x)
+        self.fixed_width(x)
     }
     pub fn as_slice(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl Default for Ctx {
+impl Default for KdfContext {
     fn default() -> Self {
-        Ctx::new()
+        KdfContext::new()
     }
 }
 
 /// `KDF(K, label, ctx, N)`. `N` is at most 8,160 bytes.
-pub fn derive<const N: usize>(key: &Secret32, label: Label, ctx: &Ctx) -> Secret<N> {
+pub fn derive<const N: usize>(key: &Secret32, label: Label, ctx: &KdfContext) -> Secret<N> {
     let mut out = Zeroizing::new([0; N]);
     derive_into(key, label, ctx.as_slice(), out.as_mut());
-    Secret::take(out)
+    Secret::from_zeroizing(out)
 }
 
 /// `KDF` into a buffer.
@@ -158,23 +158,23 @@ pub(crate) fn derive_into(key: &Secret32, label: Label, ctx: &[u8], out: &mut [u
 }
 
 /// `SU(K, label; ctx)` over the plaintext: salt, ciphertext, tag.
-pub fn seal(key: &Secret32, label: Label, ctx: &Ctx, plaintext: &[u8], salt: Fresh<SALT_BYTES>) -> Vec<u8> {
+pub fn seal(key: &Secret32, label: Label, ctx: &KdfContext, plaintext: &[u8], salt: Fresh<SALT_BYTES>) -> Vec<u8> {
     let mut sealed = Vec::with_capacity(plaintext.len() + SU_BYTES);
-    seal_onto(&mut sealed, key, label, ctx, plaintext, salt);
+    seal_append(&mut sealed, key, label, ctx, plaintext, salt);
     sealed
 }
 
 /// `SU`, appended to `out`.
-pub(crate) fn seal_onto(
+pub(crate) fn seal_append(
     out: &mut Vec<u8>,
     key: &Secret32,
     label: Label,
-    ctx: &Ctx,
+    ctx: &KdfContext,
     plaintext: &[u8],
     salt: Fresh<SALT_BYTES>,
 ) {
     out.reserve_exact(plaintext.len() + SU_BYTES); // no copy of the plaintext may stay behind in an outgrown buffer
-    let (key, aad, salt) = single_use(key, label, ctx, salt.spend());
+    let (key, aad, salt) = derive_single_use_key(key, label, ctx, salt.into_bytes());
     out.extend_from_slice(&salt);
     let start = out.len();
     out.extend_from_slice(plaintext);
@@ -183,20 +183,25 @@ pub(crate) fn seal_onto(
 }
 
 /// Opens what [`seal`] made with the same key, label and context. None otherwise.
-pub fn open(key: &Secret32, label: Label, ctx: &Ctx, sealed: &[u8]) -> Option<SecretBytes> {
+pub fn open(key: &Secret32, label: Label, ctx: &KdfContext, sealed: &[u8]) -> Option<SecretBytes> {
     let (salt, body) = sealed.split_first_chunk::<SALT_BYTES>()?;
-    let (key, aad, _) = single_use(key, label, ctx, *salt);
+    let (key, aad, _) = derive_single_use_key(key, label, ctx, *salt);
     key.open(&[0; NONCE_BYTES], &aad, body)
 }
 
 /// The key for one salt, and its AAD: ctx salt.
-fn single_use(key: &Secret32, label: Label, ctx: &Ctx, salt: [u8; 32]) -> (AeadKey, Vec<u8>, [u8; 32]) {
+fn derive_single_use_key(
+    key: &Secret32,
+    label: Label,
+    ctx: &KdfContext,
+    salt: [u8; 32],
+) -> (AeadKey, Vec<u8>, [u8; 32]) {
     let mut aad = Vec::with_capacity(ctx.0.len() + SALT_BYTES);
     aad.extend_from_slice(&ctx.0);
     aad.extend_from_slice(&salt);
     let mut okm = Zeroizing::new([0; 32]);
     derive_into(key, label, &aad, okm.as_mut());
-    (AeadKey::new(&Secret::take(okm)), aad, salt)
+    (AeadKey::new(&Secret::from_zeroizing(okm)), aad, salt)
 }
 
 #[cfg(test)]
@@ -204,46 +209,46 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    fn key(byte: u8) -> Secret32 {
+    fn test_key(byte: u8) -> Secret32 {
         Secret32::copy_from(&[byte; 32]).unwrap()
     }
 
     #[test]
-    fn no_label_is_another_nor_holds_a_zero_byte() {
+    fn labels_are_distinct_and_contain_no_zero_byte() {
         let texts: BTreeSet<&str> = label::ALL.iter().map(|l| l.as_str()).collect();
         assert_eq!(texts.len(), label::ALL.len());
         assert!(texts.iter().all(|t| t.starts_with("claviger/v1/") && t.is_ascii() && !t.contains('\0')));
     }
 
     #[test]
-    fn the_width_is_part_of_what_is_derived() {
-        let wide = derive::<64>(&key(1), label::MESSAGE, &Ctx::new());
-        let narrow = derive::<32>(&key(1), label::MESSAGE, &Ctx::new());
+    fn derived_key_depends_on_output_length() {
+        let wide = derive::<64>(&test_key(1), label::MESSAGE, &KdfContext::new());
+        let narrow = derive::<32>(&test_key(1), label::MESSAGE, &KdfContext::new());
         assert_ne!(wide.expose()[..32], narrow.expose()[..]);
     }
 
     #[test]
-    fn a_context_counts_its_fields() {
-        assert_eq!(Ctx::new().as_slice(), [0]);
-        assert_eq!(Ctx::new().u8(1).u16(2).lp(b"x").as_slice(), [3, 1, 0, 2, 0, 0, 0, 1, b'x']);
-        assert_ne!(Ctx::new().u16(0x0102).as_slice(), Ctx::new().u8(1).u8(2).as_slice());
+    fn kdf_context_starts_with_field_count() {
+        assert_eq!(KdfContext::new().as_slice(), [0]);
+        assert_eq!(KdfContext::new().u8(1).u16(2).len_prefixed(b"x").as_slice(), [3, 1, 0, 2, 0, 0, 0, 1, b'x']);
+        assert_ne!(KdfContext::new().u16(0x0102).as_slice(), KdfContext::new().u8(1).u8(2).as_slice());
     }
 
     #[test]
     fn refuses_another_key_label_context_and_every_flipped_bit() {
-        let ctx = Ctx::new().u32(1);
-        let sealed = seal(&key(1), label::RECORD, &ctx, b"plaintext", Fresh::drawn([2; 32]));
+        let ctx = KdfContext::new().u32(1);
+        let sealed = seal(&test_key(1), label::RECORD, &ctx, b"plaintext", Fresh::from_entropy([2; 32]));
         assert_eq!(sealed.len(), 9 + SU_BYTES);
         assert_eq!(sealed.len(), sealed.capacity());
-        assert_eq!(open(&key(1), label::RECORD, &ctx, &sealed).unwrap().expose(), b"plaintext");
-        assert!(open(&key(2), label::RECORD, &ctx, &sealed).is_none());
-        assert!(open(&key(1), label::BUCKET, &ctx, &sealed).is_none());
-        assert!(open(&key(1), label::RECORD, &Ctx::new().u32(2), &sealed).is_none());
+        assert_eq!(open(&test_key(1), label::RECORD, &ctx, &sealed).unwrap().expose(), b"plaintext");
+        assert!(open(&test_key(2), label::RECORD, &ctx, &sealed).is_none());
+        assert!(open(&test_key(1), label::BUCKET, &ctx, &sealed).is_none());
+        assert!(open(&test_key(1), label::RECORD, &KdfContext::new().u32(2), &sealed).is_none());
         for bit in 0..sealed.len() * 8 {
             let mut changed = sealed.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert!(open(&key(1), label::RECORD, &ctx, &changed).is_none(), "bit {bit}");
+            assert!(open(&test_key(1), label::RECORD, &ctx, &changed).is_none(), "bit {bit}");
         }
-        assert!((0..sealed.len()).all(|n| open(&key(1), label::RECORD, &ctx, &sealed[..n]).is_none()));
+        assert!((0..sealed.len()).all(|n| open(&test_key(1), label::RECORD, &ctx, &sealed[..n]).is_none()));
     }
 }

@@ -4,7 +4,7 @@
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::sha256;
 use crate::drbg::Fresh;
-use crate::kdf::{self, Ctx, Label, SALT_BYTES, SU_BYTES};
+use crate::kdf::{self, KdfContext, Label, SALT_BYTES, SU_BYTES};
 use crate::name::Digest;
 use crate::secret::{Secret32, SecretBytes};
 use x_wing::kem::{Decapsulator, KeyExport};
@@ -62,12 +62,12 @@ impl KemSecret {
     }
 
     pub fn public(&self) -> KemPublic {
-        let bytes = self.decapsulation().encapsulation_key().to_bytes();
+        let bytes = self.decapsulation_key().encapsulation_key().to_bytes();
         KemPublic(bytes.as_slice().try_into().expect("an X-Wing public key has 1,216 bytes"))
     }
 
     /// Refuses an X25519 point of small order, which no honest sender sends.
-    fn decapsulation(&self) -> DecapsulationKeyRejectNonContrib {
+    fn decapsulation_key(&self) -> DecapsulationKeyRejectNonContrib {
         DecapsulationKeyRejectNonContrib::from(*self.0.expose())
     }
 }
@@ -81,11 +81,11 @@ pub struct SealedBox {
 
 impl Canonical for SealedBox {
     fn write(&self, w: &mut Writer) {
-        w.raw(self.encapsulation.as_slice()).lp(&self.sealed);
+        w.raw(self.encapsulation.as_slice()).len_prefixed(&self.sealed);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let encapsulation = Box::new(r.array()?);
-        let sealed = r.lp(BOX_PLAINTEXT_BYTES_MAX + SU_BYTES)?.to_vec();
+        let sealed = r.len_prefixed(BOX_PLAINTEXT_BYTES_MAX + SU_BYTES)?.to_vec();
         if sealed.len() < SU_BYTES { Err(Malformed::Short) } else { Ok(SealedBox { encapsulation, sealed }) }
     }
 }
@@ -97,37 +97,37 @@ impl Canonical for SealedBox {
 pub fn seal_to(
     public: &KemPublic,
     label: Label,
-    ctx: &Ctx,
+    ctx: &KdfContext,
     plaintext: &[u8],
     randomness: Fresh<64>,
     salt: Fresh<SALT_BYTES>,
 ) -> Option<SealedBox> {
     assert!(plaintext.len() <= BOX_PLAINTEXT_BYTES_MAX, "a box holds keys and shares");
     let key = EncapsulationKey::try_from(public.0.as_slice()).ok()?;
-    let randomness = Zeroizing::new(randomness.spend());
+    let randomness = Zeroizing::new(randomness.into_bytes());
     let (encapsulation, shared) = key.encapsulate_deterministic((&*randomness).into());
     let encapsulation = Box::new(encapsulation.as_slice().try_into().expect("an encapsulation has 1,120 bytes"));
-    let ctx = bound(ctx, public, &encapsulation);
-    let sealed = kdf::seal(&secret_of(shared), label, &ctx, plaintext, salt);
+    let ctx = bind_context(ctx, public, &encapsulation);
+    let sealed = kdf::seal(&take_shared_secret(shared), label, &ctx, plaintext, salt);
     Some(SealedBox { encapsulation, sealed })
 }
 
 /// Opens a box that was sealed to this key with the same label and context. None otherwise.
-pub fn open(key: &KemSecret, label: Label, ctx: &Ctx, sealed: &SealedBox) -> Option<SecretBytes> {
+pub fn open(key: &KemSecret, label: Label, ctx: &KdfContext, sealed: &SealedBox) -> Option<SecretBytes> {
     let mut encapsulation = Ciphertext::default();
     encapsulation.copy_from_slice(sealed.encapsulation.as_slice());
-    let shared = key.decapsulation().try_decapsulate(&encapsulation).ok()?;
-    let ctx = bound(ctx, &key.public(), &sealed.encapsulation);
-    kdf::open(&secret_of(shared), label, &ctx, &sealed.sealed)
+    let shared = key.decapsulation_key().try_decapsulate(&encapsulation).ok()?;
+    let ctx = bind_context(ctx, &key.public(), &sealed.encapsulation);
+    kdf::open(&take_shared_secret(shared), label, &ctx, &sealed.sealed)
 }
 
 /// Binds the context, the recipient and the encapsulation, as one context of three fields.
-fn bound(ctx: &Ctx, public: &KemPublic, encapsulation: &[u8; ENCAPSULATION_BYTES]) -> Ctx {
+fn bind_context(ctx: &KdfContext, public: &KemPublic, encapsulation: &[u8; ENCAPSULATION_BYTES]) -> KdfContext {
     let encapsulation = sha256(&[encapsulation]);
-    Ctx::new().lp(ctx.as_slice()).fixed(&public.fingerprint().0).fixed(&encapsulation.0)
+    KdfContext::new().len_prefixed(ctx.as_slice()).fixed_width(&public.fingerprint().0).fixed_width(&encapsulation.0)
 }
 
-fn secret_of(mut shared: SharedKey) -> Secret32 {
+fn take_shared_secret(mut shared: SharedKey) -> Secret32 {
     let secret = Secret32::copy_from(shared.as_slice()).expect("an X-Wing shared secret has 32 bytes");
     shared.as_mut_slice().zeroize();
     secret
@@ -138,55 +138,66 @@ mod tests {
     use super::*;
     use crate::kdf::label::{SLOT_LOCK, SLOT_ROOT};
 
-    fn secret(byte: u8) -> KemSecret {
+    fn test_kem_secret(byte: u8) -> KemSecret {
         KemSecret::from_seed(Secret32::copy_from(&[byte; 32]).unwrap())
     }
 
-    fn sealed(plaintext: &[u8]) -> SealedBox {
-        let (randomness, salt) = (Fresh::drawn([3; 64]), Fresh::drawn([4; 32]));
-        seal_to(&secret(1).public(), SLOT_ROOT, &Ctx::new().u32(7), plaintext, randomness, salt).unwrap()
+    fn seal_test_box(plaintext: &[u8]) -> SealedBox {
+        let (randomness, salt) = (Fresh::from_entropy([3; 64]), Fresh::from_entropy([4; 32]));
+        seal_to(&test_kem_secret(1).public(), SLOT_ROOT, &KdfContext::new().u32(7), plaintext, randomness, salt)
+            .unwrap()
     }
 
     #[test]
-    fn a_box_opens_as_it_was_sealed() {
+    fn sealed_box_round_trips() {
         for plaintext in [&b""[..], b"root", &[9; BOX_PLAINTEXT_BYTES_MAX]] {
-            let read = SealedBox::from_bytes(&sealed(plaintext).to_bytes()).unwrap();
-            assert_eq!(open(&secret(1), SLOT_ROOT, &Ctx::new().u32(7), &read).unwrap().expose(), plaintext);
+            let read = SealedBox::from_bytes(&seal_test_box(plaintext).to_bytes()).unwrap();
+            assert_eq!(
+                open(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new().u32(7), &read).unwrap().expose(),
+                plaintext
+            );
         }
     }
 
     #[test]
     fn refuses_another_key_label_or_context() {
-        let sealed = sealed(b"root");
-        assert!(open(&secret(2), SLOT_ROOT, &Ctx::new().u32(7), &sealed).is_none());
-        assert!(open(&secret(1), SLOT_LOCK, &Ctx::new().u32(7), &sealed).is_none());
-        assert!(open(&secret(1), SLOT_ROOT, &Ctx::new().u32(8), &sealed).is_none());
-        assert!(open(&secret(1), SLOT_ROOT, &Ctx::new(), &sealed).is_none());
+        let sealed = seal_test_box(b"root");
+        assert!(open(&test_kem_secret(2), SLOT_ROOT, &KdfContext::new().u32(7), &sealed).is_none());
+        assert!(open(&test_kem_secret(1), SLOT_LOCK, &KdfContext::new().u32(7), &sealed).is_none());
+        assert!(open(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new().u32(8), &sealed).is_none());
+        assert!(open(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new(), &sealed).is_none());
     }
 
     /// An X25519 point of small order gives a shared secret that anyone can compute.
     #[test]
     fn refuses_an_encapsulation_of_small_order() {
-        let mut sealed = sealed(b"root");
+        let mut sealed = seal_test_box(b"root");
         sealed.encapsulation[1_088..].fill(0);
-        assert!(secret(1).decapsulation().try_decapsulate(&(*sealed.encapsulation).into()).is_err());
-        assert!(open(&secret(1), SLOT_ROOT, &Ctx::new().u32(7), &sealed).is_none());
+        assert!(test_kem_secret(1).decapsulation_key().try_decapsulate(&(*sealed.encapsulation).into()).is_err());
+        assert!(open(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new().u32(7), &sealed).is_none());
     }
 
     #[test]
-    fn refuses_a_public_key_that_is_none() {
-        let mut bytes = secret(1).public().to_bytes();
+    fn refuses_invalid_public_key() {
+        let mut bytes = test_kem_secret(1).public().to_bytes();
         assert!(KemPublic::from_bytes(&bytes).is_ok());
         bytes[..3].fill(0xff); // a coefficient over q
         assert_eq!(KemPublic::from_bytes(&bytes), Err(Malformed::Unknown));
         let public = KemPublic(bytes.try_into().unwrap());
-        let sealed = seal_to(&public, SLOT_ROOT, &Ctx::new(), b"root", Fresh::drawn([3; 64]), Fresh::drawn([4; 32]));
+        let sealed = seal_to(
+            &public,
+            SLOT_ROOT,
+            &KdfContext::new(),
+            b"root",
+            Fresh::from_entropy([3; 64]),
+            Fresh::from_entropy([4; 32]),
+        );
         assert!(sealed.is_none());
     }
 
     #[test]
     fn refuses_boxes_out_of_bounds() {
-        let bytes = sealed(b"").to_bytes();
+        let bytes = seal_test_box(b"").to_bytes();
         assert!(SealedBox::from_bytes(&bytes).is_ok());
         assert_eq!(SealedBox::from_bytes(&bytes[..bytes.len() - 1]), Err(Malformed::Short));
         let empty = [&bytes[..ENCAPSULATION_BYTES], &[0; 4]].concat();

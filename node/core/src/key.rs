@@ -5,11 +5,11 @@ mod lifecycle;
 mod tenant;
 
 pub use last_use::LastUse;
-pub use lifecycle::{DAY_MS, DESTROY_WAIT_MS, KeyPolicy, Rotation, VersionState};
+pub use lifecycle::{DAY_MS, DESTROY_WAIT_MS, KeyPolicy, RotationSchedule, VersionState};
 pub use tenant::{KEYS_MAX, TenantPolicy};
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::error::{InvalidRequest, words};
+use crate::error::{InvalidRequest, labeled_enum};
 use crate::material::Origin;
 use crate::mutation;
 use crate::name::{KeyId, KeyName, MaterialId, Segment};
@@ -30,7 +30,7 @@ const FORMAT_WITH_POLICY: u16 = 2;
 /// Names and values, each a segment.
 pub type Labels = BTreeMap<Segment, Segment>;
 
-words! {
+labeled_enum! {
     /// The state of a key (NIST SP 800-57 part 1 §7: active, suspended).
     KeyState {
         Enabled = 1 "enabled",
@@ -100,8 +100,8 @@ impl KeyRecord {
     }
 
     /// The version that encrypts and signs, if it is enabled.
-    pub fn encrypting(&self) -> Result<&KeyVersion, InvalidRequest> {
-        self.decrypting(self.primary)
+    pub fn version_for_encryption(&self) -> Result<&KeyVersion, InvalidRequest> {
+        self.version_for_decryption(self.primary)
     }
 
     /// The version that the next rotation of a signing key makes primary. Verifiers can learn it before it signs.
@@ -110,10 +110,12 @@ impl KeyRecord {
     }
 
     /// The version with this number, if it may sign: it verifies, and has been the primary one or is below that.
-    pub fn signing(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
-        let version = self.decrypting(number)?;
+    pub fn version_for_signing(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
+        let version = self.version_for_decryption(number)?;
         if number > self.primary {
-            return Err(InvalidRequest::Unmet("this version signs only after a rotation has made it the primary one"));
+            return Err(InvalidRequest::FailedPrecondition(
+                "this version signs only after a rotation has made it the primary one",
+            ));
         }
         Ok(version)
     }
@@ -122,25 +124,25 @@ impl KeyRecord {
     ///
     /// # Errors
     /// `Disabled`; `BadVersion` if there is no such version; `BelowMinimum`; the state of a version that is not enabled.
-    pub fn decrypting(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
-        let version = self.working()?.version(number).ok_or(InvalidRequest::BadVersion)?;
+    pub fn version_for_decryption(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
+        let version = self.require_enabled()?.version(number).ok_or(InvalidRequest::BadVersion)?;
         version.state.check_enabled()?;
         if number < self.min_decrypt { Err(InvalidRequest::BelowMinimum) } else { Ok(version) }
     }
 
     /// True if the first release can read the record.
-    pub fn is_of_first_level(&self) -> bool {
-        self.algorithm == Algorithm::Aes256Gcm && self.format() == FORMAT
+    pub fn is_readable_at_first_feature_level(&self) -> bool {
+        self.algorithm == Algorithm::Aes256Gcm && self.lowest_format() == FORMAT
     }
 
     /// The lowest format that holds the record.
-    fn format(&self) -> u16 {
+    fn lowest_format(&self) -> u16 {
         let plain =
             |version: &KeyVersion| (version.origin, version.state) == (Origin::Generated, VersionState::Enabled);
         if self.policy == KeyPolicy::default() && self.versions.iter().all(plain) { FORMAT } else { FORMAT_WITH_POLICY }
     }
 
-    pub(crate) fn working(&self) -> Result<&Self, InvalidRequest> {
+    pub(crate) fn require_enabled(&self) -> Result<&Self, InvalidRequest> {
         match self.state {
             KeyState::Enabled => Ok(self),
             KeyState::Disabled => Err(InvalidRequest::Disabled),
@@ -148,12 +150,14 @@ impl KeyRecord {
     }
 
     /// Checks the rules in the type's documentation. A record that breaks one is not read.
-    fn lawful(&self) -> bool {
-        self.ascending() && self.version(self.primary).is_some() && (1..=self.primary).contains(&self.min_decrypt)
+    fn is_valid(&self) -> bool {
+        self.has_ascending_versions()
+            && self.version(self.primary).is_some()
+            && (1..=self.primary).contains(&self.min_decrypt)
     }
 
     /// The `VersionReused` mutation gives two versions the same number. The search then finds the last one.
-    fn ascending(&self) -> bool {
+    fn has_ascending_versions(&self) -> bool {
         let strictly = self.versions.is_sorted_by(|a, b| a.number < b.number);
         strictly || (mutation!(VersionReused) && self.versions.is_sorted_by(|a, b| a.number <= b.number))
     }
@@ -161,7 +165,7 @@ impl KeyRecord {
 
 impl Canonical for KeyRecord {
     fn write(&self, w: &mut Writer) {
-        let format = self.format();
+        let format = self.lowest_format();
         w.u16(format).raw(&self.id.0);
         self.name.write(w);
         self.algorithm.write(w);
@@ -196,7 +200,7 @@ impl Canonical for KeyRecord {
         }
         let record =
             KeyRecord { id, name, algorithm, state, primary, min_decrypt, versions, labels, created, updated, policy };
-        if record.lawful() && record.format() == format { Ok(record) } else { Err(Malformed::Unknown) }
+        if record.is_valid() && record.lowest_format() == format { Ok(record) } else { Err(Malformed::Unknown) }
     }
 }
 
@@ -230,7 +234,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn key(versions: u32, primary: u32, min_decrypt: u32) -> KeyRecord {
+    fn test_key_record(versions: u32, primary: u32, min_decrypt: u32) -> KeyRecord {
         let version = |number| KeyVersion::new(number, MaterialId([number as u8; 8]), UnixMs(5));
         KeyRecord {
             id: KeyId([1; 16]),
@@ -249,37 +253,39 @@ mod tests {
 
     #[test]
     fn a_version_decrypts_from_the_minimum_on() {
-        let mut key = key(3, 3, 2);
-        assert_eq!(key.encrypting().map(|v| v.number), Ok(3));
-        assert_eq!(key.decrypting(2).map(|v| v.number), Ok(2));
-        assert_eq!(key.decrypting(1), Err(InvalidRequest::BelowMinimum));
-        assert_eq!(key.decrypting(4), Err(InvalidRequest::BadVersion));
+        let mut key = test_key_record(3, 3, 2);
+        assert_eq!(key.version_for_encryption().map(|v| v.number), Ok(3));
+        assert_eq!(key.version_for_decryption(2).map(|v| v.number), Ok(2));
+        assert_eq!(key.version_for_decryption(1), Err(InvalidRequest::BelowMinimum));
+        assert_eq!(key.version_for_decryption(4), Err(InvalidRequest::BadVersion));
         key.state = KeyState::Disabled;
-        assert_eq!(key.encrypting(), Err(InvalidRequest::Disabled));
-        assert_eq!(key.decrypting(4), Err(InvalidRequest::Disabled));
+        assert_eq!(key.version_for_encryption(), Err(InvalidRequest::Disabled));
+        assert_eq!(key.version_for_decryption(4), Err(InvalidRequest::Disabled));
     }
 
     #[test]
     fn refuses_records_that_contradict_themselves() {
-        for bad in [key(3, 4, 1), key(3, 3, 0), key(3, 2, 3), key(0, 0, 0)] {
+        for bad in
+            [test_key_record(3, 4, 1), test_key_record(3, 3, 0), test_key_record(3, 2, 3), test_key_record(0, 0, 0)]
+        {
             assert_eq!(KeyRecord::from_bytes(&bad.to_bytes()), Err(Malformed::Unknown));
         }
-        let mut swapped = key(3, 3, 1);
+        let mut swapped = test_key_record(3, 3, 1);
         swapped.versions.swap(0, 1);
         assert_eq!(KeyRecord::from_bytes(&swapped.to_bytes()), Err(Malformed::Unknown));
     }
 
     proptest! {
         #[test]
-        fn a_key_is_read_as_written(n in 1u32..40, cut in 1usize..50) {
-            let key = key(n, n, 1);
+        fn key_record_round_trips(n in 1u32..40, cut in 1usize..50) {
+            let key = test_key_record(n, n, 1);
             let bytes = key.to_bytes();
             prop_assert_eq!(KeyRecord::from_bytes(&bytes[..bytes.len() - cut]).ok(), None);
             prop_assert_eq!(KeyRecord::from_bytes(&bytes), Ok(key));
         }
 
         #[test]
-        fn no_bytes_make_the_reader_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+        fn key_record_decoder_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
             if let Ok(key) = KeyRecord::from_bytes(&bytes) {
                 prop_assert_eq!(key.to_bytes(), bytes);
             }

@@ -3,17 +3,17 @@
 
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::crypto::{SigningKey, hmac_sha256, sign_batch, sign_header};
-use crate::custody::key_slot::{Root, SLOTS_MAX};
+use crate::crypto::{SigningKey, hmac_sha256, sign_batch, sign_config};
+use crate::custody::key_slot::{RootKey, SLOTS_MAX};
 use crate::drbg::{Drbg, Fresh};
-use crate::kdf::{self, Ctx, Label, SALT_BYTES, SU_BYTES, label};
+use crate::kdf::{self, KdfContext, Label, SALT_BYTES, SU_BYTES, label};
 use crate::kem::{KEM_PUBLIC_BYTES, KemPublic};
 use crate::name::{Digest, Identity, KeyId, KeyName, Lineage, MaterialId, RequestId, Segment};
 use crate::object::ObjectPath;
 use crate::record::{RecordKey, Table, TenantTag};
 use crate::secret::{Secret32, SecretBytes};
 use crate::time::UnixMs;
-use crate::txn::{Batch, SignedBatch, TxnKey};
+use crate::txn::{SignedBatch, TxnBatch, TxnKey};
 
 /// Keys of one kind (barrier terms, epochs, audit keys) that a keyring keeps, at most.
 pub const KEYS_MAX: usize = 1_024;
@@ -43,28 +43,28 @@ impl Canonical for SlotPublic {
 }
 
 /// A key of a numbered series.
-struct Numbered {
+struct NumberedKey {
     number: u32,
     key: Secret32,
 }
 
-impl Numbered {
+impl NumberedKey {
     fn generate(number: u32, drbg: &mut Drbg) -> Vec<Self> {
-        vec![Numbered { number, key: Secret32::of(drbg.fresh()) }]
+        vec![NumberedKey { number, key: Secret32::from_fresh(drbg.fresh()) }]
     }
 
     fn copy(&self) -> Self {
-        Numbered { number: self.number, key: copy(&self.key) }
+        NumberedKey { number: self.number, key: copy_secret(&self.key) }
     }
 }
 
-impl Canonical for Numbered {
+impl Canonical for NumberedKey {
     fn write(&self, w: &mut Writer) {
         w.u32(self.number).raw(self.key.expose());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let number = r.u32()?;
-        Ok(Numbered { number, key: Secret32::copy_from(r.raw(32)?).ok_or(Malformed::Short)? })
+        Ok(NumberedKey { number, key: Secret32::copy_from(r.raw(32)?).ok_or(Malformed::Short)? })
     }
 }
 
@@ -73,11 +73,11 @@ pub struct Keyring {
     txn_number: u32,
     txn: SigningKey,
     slots: Vec<SlotPublic>,
-    terms: Vec<Numbered>,
+    terms: Vec<NumberedKey>,
     /// Cluster time when the newest term was added.
-    term_since: UnixMs,
-    epochs: Vec<Numbered>,
-    audit: Vec<Numbered>,
+    term_started_at: UnixMs,
+    epochs: Vec<NumberedKey>,
+    audit: Vec<NumberedKey>,
     index: Secret32,
 }
 
@@ -86,23 +86,23 @@ impl Keyring {
     pub fn generate(drbg: &mut Drbg) -> Self {
         Keyring {
             txn_number: 1,
-            txn: SigningKey::from_seed(Secret32::of(drbg.fresh())),
+            txn: SigningKey::from_seed(Secret32::from_fresh(drbg.fresh())),
             slots: Vec::new(),
-            terms: Numbered::generate(1, drbg),
-            term_since: UnixMs(0),
-            epochs: Numbered::generate(0, drbg),
-            audit: Numbered::generate(1, drbg),
-            index: Secret32::of(drbg.fresh()),
+            terms: NumberedKey::generate(1, drbg),
+            term_started_at: UnixMs(0),
+            epochs: NumberedKey::generate(0, drbg),
+            audit: NumberedKey::generate(1, drbg),
+            index: Secret32::from_fresh(drbg.fresh()),
         }
     }
 
     /// The keyring after a node has left: a new transaction key T and a new audit key, each with the next number. The last
     /// [`KEYS_MAX`] audit keys are kept, because older tags were made with them.
-    pub fn renewed(&self, drbg: &mut Drbg) -> Self {
-        let mut next = self.copied();
-        next.audit.extend(Numbered::generate(newest(&self.audit).0 + 1, drbg));
+    pub fn with_new_txn_and_audit_keys(&self, drbg: &mut Drbg) -> Self {
+        let mut next = self.deep_copy();
+        next.audit.extend(NumberedKey::generate(newest_key(&self.audit).0 + 1, drbg));
         next.audit.drain(..next.audit.len().saturating_sub(KEYS_MAX));
-        (next.txn_number, next.txn) = (self.txn_number + 1, SigningKey::from_seed(Secret32::of(drbg.fresh())));
+        (next.txn_number, next.txn) = (self.txn_number + 1, SigningKey::from_seed(Secret32::from_fresh(drbg.fresh())));
         next
     }
 
@@ -110,22 +110,22 @@ impl Keyring {
     ///
     /// # Panics
     /// If there are [`KEYS_MAX`] terms already. Check [`Keyring::has_room_for_a_term`] first.
-    pub fn with_another_term(&self, now: UnixMs, drbg: &mut Drbg) -> Self {
+    pub fn with_new_term(&self, now: UnixMs, drbg: &mut Drbg) -> Self {
         assert!(self.has_room_for_a_term(), "whoever adds one asks first");
-        let mut next = self.copied();
-        next.terms.extend(Numbered::generate(newest(&self.terms).0 + 1, drbg));
-        next.term_since = now;
+        let mut next = self.deep_copy();
+        next.terms.extend(NumberedKey::generate(newest_key(&self.terms).0 + 1, drbg));
+        next.term_started_at = now;
         next
     }
 
     /// Cluster time when the newest barrier term was added.
-    pub fn term_since(&self) -> UnixMs {
-        self.term_since
+    pub fn term_started_at(&self) -> UnixMs {
+        self.term_started_at
     }
 
     /// Sets the time of the first barrier term, which is that of init.
-    pub fn begin(&mut self, founded: UnixMs) {
-        self.term_since = founded;
+    pub fn set_first_term_start(&mut self, initialized_at: UnixMs) {
+        self.term_started_at = initialized_at;
     }
 
     /// The same keyring with other slots.
@@ -134,18 +134,18 @@ impl Keyring {
     /// If there are more than [`SLOTS_MAX`] slots.
     pub fn with_slots(&self, slots: Vec<SlotPublic>) -> Self {
         assert!(slots.len() <= SLOTS_MAX, "slots are bounded where they are made");
-        Keyring { slots, ..self.copied() }
+        Keyring { slots, ..self.deep_copy() }
     }
 
     /// The same keyring with only its newest barrier term. Records under older terms no longer open.
-    pub fn with_newest_term_alone(&self) -> Self {
-        let mut next = self.copied();
+    pub fn with_only_newest_term(&self) -> Self {
+        let mut next = self.deep_copy();
         next.terms.drain(..next.terms.len() - 1);
         next
     }
 
     /// Number of barrier terms: more than one while records must still be resealed under the newest.
-    pub fn terms(&self) -> usize {
+    pub fn term_count(&self) -> usize {
         self.terms.len()
     }
 
@@ -155,59 +155,59 @@ impl Keyring {
     }
 
     /// True if there is room for an optional rotation, which must leave some terms for the necessary ones.
-    pub fn has_room_at_will(&self) -> bool {
+    pub fn has_room_for_optional_term(&self) -> bool {
         self.terms.len() < KEYS_MAX - TERMS_RESERVED
     }
 
-    fn copied(&self) -> Self {
+    fn deep_copy(&self) -> Self {
         Keyring {
             txn_number: self.txn_number,
-            txn: SigningKey::from_seed(copy(self.txn.seed())),
+            txn: SigningKey::from_seed(copy_secret(self.txn.seed())),
             slots: self.slots.clone(),
-            terms: self.terms.iter().map(Numbered::copy).collect(),
-            term_since: self.term_since,
-            epochs: self.epochs.iter().map(Numbered::copy).collect(),
-            audit: self.audit.iter().map(Numbered::copy).collect(),
-            index: copy(&self.index),
+            terms: self.terms.iter().map(NumberedKey::copy).collect(),
+            term_started_at: self.term_started_at,
+            epochs: self.epochs.iter().map(NumberedKey::copy).collect(),
+            audit: self.audit.iter().map(NumberedKey::copy).collect(),
+            index: copy_secret(&self.index),
         }
     }
 
     /// The keyring record's value: format u16, r u32, SU under KDF(R).
-    pub fn seal(&self, root: &Root, lineage: &Lineage, salt: Fresh<SALT_BYTES>) -> Vec<u8> {
-        let plaintext = self.plaintext();
-        let mut w = Writer::with_room(CLEAR_BYTES + plaintext.expose().len() + SU_BYTES);
+    pub fn seal(&self, root: &RootKey, lineage: &Lineage, salt: Fresh<SALT_BYTES>) -> Vec<u8> {
+        let plaintext = self.to_plaintext();
+        let mut w = Writer::with_capacity(CLEAR_BYTES + plaintext.expose().len() + SU_BYTES);
         w.u16(FORMAT).u32(root.number());
         let mut value = w.into_bytes();
-        let (key, ctx) = sealing(root, lineage);
-        kdf::seal_onto(&mut value, &key, label::KEYRING, &ctx, plaintext.expose(), salt);
+        let (key, ctx) = derive_keyring_key(root, lineage);
+        kdf::seal_append(&mut value, &key, label::KEYRING, &ctx, plaintext.expose(), salt);
         value
     }
 
     /// Opens what [`Keyring::seal`] made with the same root key and lineage. None otherwise.
-    pub fn open(root: &Root, lineage: &Lineage, value: &[u8]) -> Option<Self> {
+    pub fn open(root: &RootKey, lineage: &Lineage, value: &[u8]) -> Option<Self> {
         let mut r = Reader::new(value);
         if r.u16() != Ok(FORMAT) || r.u32() != Ok(root.number()) {
             return None;
         }
-        let (key, ctx) = sealing(root, lineage);
+        let (key, ctx) = derive_keyring_key(root, lineage);
         let plaintext = kdf::open(&key, label::KEYRING, &ctx, &value[CLEAR_BYTES..])?;
-        Keyring::read(plaintext.expose()).ok()
+        Keyring::from_plaintext(plaintext.expose()).ok()
     }
 
     /// The transaction key T: its number and public half.
     pub fn txn_key(&self) -> TxnKey {
-        TxnKey { number: self.txn_number, public: self.txn.public() }
+        TxnKey { number: self.txn_number, public: self.txn.public_key() }
     }
 
     /// Signs a batch with T, and writes the number of T into it.
-    pub fn sign_batch(&self, mut batch: Batch) -> SignedBatch {
+    pub fn sign_batch(&self, mut batch: TxnBatch) -> SignedBatch {
         batch.signer = self.txn_number;
         sign_batch(&self.txn, batch)
     }
 
     /// Signs the next config of the chain with T.
-    pub fn sign_header(&self, header: ClusterConfig) -> SignedConfig {
-        sign_header(&self.txn, header)
+    pub fn sign_config(&self, config: ClusterConfig) -> SignedConfig {
+        sign_config(&self.txn, config)
     }
 
     /// The authentic public halves of the slots, in the order of their numbers.
@@ -219,7 +219,7 @@ impl Keyring {
     ///
     /// # Panics
     /// If there are more than [`SLOTS_MAX`] slots.
-    pub fn remember_slot(&mut self, slot: SlotPublic) {
+    pub fn upsert_slot(&mut self, slot: SlotPublic) {
         self.slots.retain(|s| s.number != slot.number);
         self.slots.push(slot);
         self.slots.sort_by_key(|s| s.number);
@@ -228,90 +228,105 @@ impl Keyring {
 
     /// A tenant's tag: the first half of HMAC(I, "claviger/v1/tenant-tag" 00 ctx(tenant)).
     pub fn tenant_tag(&self, tenant: &Segment) -> TenantTag {
-        let tag = self.hmac(label::TENANT_TAG, &Ctx::new().lp(tenant.as_str().as_bytes()));
+        let tag = self.index_hmac(label::TENANT_TAG, &KdfContext::new().len_prefixed(tenant.as_str().as_bytes()));
         TenantTag(*tag.first_chunk().expect("half of an HMAC"))
     }
 
     /// The record key of a key's metadata.
-    pub fn key_record(&self, name: &KeyName) -> RecordKey {
-        let ctx = tag_ctx(Table::Key, &name.tenant).lp(name.key.as_str().as_bytes());
-        RecordKey { tenant: self.tenant_tag(&name.tenant), ..self.tagged(Table::Key, &ctx) }
+    pub fn key_record_key(&self, name: &KeyName) -> RecordKey {
+        let ctx = tenant_tag_context(Table::Key, &name.tenant).len_prefixed(name.key.as_str().as_bytes());
+        RecordKey { tenant: self.tenant_tag(&name.tenant), ..self.derive_record_key(Table::Key, &ctx) }
     }
 
     /// The record key of a key user's rights.
-    pub fn grant_record(&self, user: &Identity) -> RecordKey {
-        self.tagged(Table::Grant, &no_tenant(Table::Grant).lp(user.to_string().as_bytes()))
+    pub fn grant_record_key(&self, user: &Identity) -> RecordKey {
+        self.derive_record_key(
+            Table::Grant,
+            &tenantless_tag_context(Table::Grant).len_prefixed(user.to_string().as_bytes()),
+        )
     }
 
     /// The record key of the outcome of a caller's request.
-    pub fn request_record(&self, caller: &Identity, id: &RequestId) -> RecordKey {
-        let ctx = no_tenant(Table::Request).lp(caller.to_string().as_bytes()).fixed(&id.0);
-        self.tagged(Table::Request, &ctx)
+    pub fn request_record_key(&self, caller: &Identity, id: &RequestId) -> RecordKey {
+        let ctx = tenantless_tag_context(Table::Request).len_prefixed(caller.to_string().as_bytes()).fixed_width(&id.0);
+        self.derive_record_key(Table::Request, &ctx)
     }
 
     /// The record key of a request that waits for approvals.
-    pub fn approval_record(&self, id: &RequestId) -> RecordKey {
-        self.tagged(Table::PendingApproval, &no_tenant(Table::PendingApproval).fixed(&id.0))
+    pub fn approval_record_key(&self, id: &RequestId) -> RecordKey {
+        self.derive_record_key(
+            Table::PendingApproval,
+            &tenantless_tag_context(Table::PendingApproval).fixed_width(&id.0),
+        )
     }
 
-    pub fn material_record(&self, key: &KeyId, version: u32, material: &MaterialId) -> RecordKey {
-        let ctx = no_tenant(Table::Material).fixed(&key.0).u32(version).fixed(&material.0);
-        self.tagged(Table::Material, &ctx)
+    pub fn material_record_key(&self, key: &KeyId, version: u32, material: &MaterialId) -> RecordKey {
+        let ctx = tenantless_tag_context(Table::Material).fixed_width(&key.0).u32(version).fixed_width(&material.0);
+        self.derive_record_key(Table::Material, &ctx)
     }
 
     /// Stored in the material table. The tag cannot collide with that of any material, because material tags are
     /// derived without a tenant.
-    pub fn tenant_record(&self, tenant: &Segment) -> RecordKey {
-        self.tagged(Table::Material, &tag_ctx(Table::Material, tenant).u8(1))
+    pub fn tenant_record_key(&self, tenant: &Segment) -> RecordKey {
+        self.derive_record_key(Table::Material, &tenant_tag_context(Table::Material, tenant).u8(1))
     }
 
     /// Stored in the material table, like [`Keyring::tenant_record_key`].
-    pub fn last_use_record(&self, name: &KeyName) -> RecordKey {
-        self.tagged(Table::Material, &tag_ctx(Table::Material, &name.tenant).u8(2).lp(name.key.as_str().as_bytes()))
+    pub fn last_use_record_key(&self, name: &KeyName) -> RecordKey {
+        self.derive_record_key(
+            Table::Material,
+            &tenant_tag_context(Table::Material, &name.tenant).u8(2).len_prefixed(name.key.as_str().as_bytes()),
+        )
     }
 
     /// In the table of material, only the records of objects have a tenant tag.
-    pub fn object_record(&self, path: &ObjectPath) -> RecordKey {
-        RecordKey { tenant: self.tenant_tag(&path.tenant), ..self.destroyed_object_record(path) }
+    pub fn object_record_key(&self, path: &ObjectPath) -> RecordKey {
+        RecordKey { tenant: self.tenant_tag(&path.tenant), ..self.destroyed_object_record_key(path) }
     }
 
-    pub fn destroyed_object_record(&self, path: &ObjectPath) -> RecordKey {
-        let ctx = tag_ctx(Table::Material, &path.tenant).u8(3).fixed(&path.id.0);
-        RecordKey { tenant: TenantTag([0xff; 16]), ..self.tagged(Table::Material, &ctx) }
+    pub fn destroyed_object_record_key(&self, path: &ObjectPath) -> RecordKey {
+        let ctx = tenant_tag_context(Table::Material, &path.tenant).u8(3).fixed_width(&path.id.0);
+        RecordKey { tenant: TenantTag([0xff; 16]), ..self.derive_record_key(Table::Material, &ctx) }
     }
 
-    pub fn restorable_object_record(&self, path: &ObjectPath) -> RecordKey {
-        let ctx = tag_ctx(Table::RestorableObject, &path.tenant).fixed(&path.id.0);
-        RecordKey { tenant: self.tenant_tag(&path.tenant), ..self.tagged(Table::RestorableObject, &ctx) }
+    pub fn restorable_object_record_key(&self, path: &ObjectPath) -> RecordKey {
+        let ctx = tenant_tag_context(Table::RestorableObject, &path.tenant).fixed_width(&path.id.0);
+        RecordKey { tenant: self.tenant_tag(&path.tenant), ..self.derive_record_key(Table::RestorableObject, &ctx) }
     }
 
-    pub fn object_material_record(&self, path: &ObjectPath) -> RecordKey {
-        self.tagged(Table::Material, &tag_ctx(Table::Material, &path.tenant).u8(4).fixed(&path.id.0))
+    pub fn object_material_record_key(&self, path: &ObjectPath) -> RecordKey {
+        self.derive_record_key(
+            Table::Material,
+            &tenant_tag_context(Table::Material, &path.tenant).u8(4).fixed_width(&path.id.0),
+        )
     }
 
     /// The record that holds the id of the object with this name.
-    pub fn object_name_record(&self, tenant: &Segment, name: &str) -> RecordKey {
-        self.tagged(Table::Material, &tag_ctx(Table::Material, tenant).u8(5).lp(name.as_bytes()))
+    pub fn object_name_record_key(&self, tenant: &Segment, name: &str) -> RecordKey {
+        self.derive_record_key(
+            Table::Material,
+            &tenant_tag_context(Table::Material, tenant).u8(5).len_prefixed(name.as_bytes()),
+        )
     }
 
-    pub fn buckets_record(&self) -> RecordKey {
-        RecordKey::only(Table::WrappingKeys)
+    pub fn buckets_record_key(&self) -> RecordKey {
+        RecordKey::singleton(Table::WrappingKeys)
     }
 
     /// The record key of an audit record that travels in a transaction.
-    pub fn audit_record_key(&self, page: &[u8; 16]) -> RecordKey {
-        self.tagged(Table::Page, &no_tenant(Table::Page).fixed(page))
+    pub fn audit_record_key(&self, txn_id: &[u8; 16]) -> RecordKey {
+        self.derive_record_key(Table::AuditRecord, &tenantless_tag_context(Table::AuditRecord).fixed_width(txn_id))
     }
 
     /// The record key of a join ticket, by the digest of its secret.
-    pub fn ticket_record(&self, ticket: &Digest) -> RecordKey {
-        self.tagged(Table::Ticket, &no_tenant(Table::Ticket).fixed(&ticket.0))
+    pub fn ticket_record_key(&self, ticket: &Digest) -> RecordKey {
+        self.derive_record_key(Table::Ticket, &tenantless_tag_context(Table::Ticket).fixed_width(&ticket.0))
     }
 
     /// Replaces a sensitive string in an audit record: the audit key's number, and HMAC(A, "claviger/v1/audit-tag" 00 ctx(text)).
     pub fn audit_tag(&self, text: &[u8]) -> (u32, [u8; 32]) {
         let key = self.audit.last().expect("a keyring has an audit key");
-        (key.number, hmac(&key.key, label::AUDIT_TAG, &Ctx::new().lp(text)))
+        (key.number, labeled_hmac(&key.key, label::AUDIT_TAG, &KdfContext::new().len_prefixed(text)))
     }
 
     /// Recognizes a secret without letting outsiders test guesses: the audit tag of its SHA-256.
@@ -320,53 +335,53 @@ impl Keyring {
     }
 
     /// Numbers of the audit keys that are kept.
-    pub fn audit_keys(&self) -> impl Iterator<Item = u32> {
+    pub fn audit_key_numbers(&self) -> impl Iterator<Item = u32> {
         self.audit.iter().map(|key| key.number)
     }
 
     /// Like [`Keyring::audit_tag`], with an older audit key. None if that key is no longer kept.
-    pub fn audit_tag_by(&self, key: u32, text: &[u8]) -> Option<[u8; 32]> {
-        find(&self.audit, key).map(|key| hmac(key, label::AUDIT_TAG, &Ctx::new().lp(text)))
+    pub fn audit_tag_with_key(&self, key: u32, text: &[u8]) -> Option<[u8; 32]> {
+        find_key(&self.audit, key).map(|key| labeled_hmac(key, label::AUDIT_TAG, &KdfContext::new().len_prefixed(text)))
     }
 
     /// The barrier term that seals records now.
-    pub(crate) fn term(&self) -> (u32, &Secret32) {
-        newest(&self.terms)
+    pub(crate) fn current_term(&self) -> (u32, &Secret32) {
+        newest_key(&self.terms)
     }
 
     /// None if this term is no longer kept.
     pub(crate) fn term_key(&self, term: u32) -> Option<&Secret32> {
-        find(&self.terms, term)
+        find_key(&self.terms, term)
     }
 
     /// The epoch that wraps bucket keys now.
-    pub(crate) fn epoch(&self) -> (u32, &Secret32) {
-        newest(&self.epochs)
+    pub(crate) fn current_epoch(&self) -> (u32, &Secret32) {
+        newest_key(&self.epochs)
     }
 
     /// None if this epoch is no longer kept.
     pub(crate) fn epoch_key(&self, epoch: u32) -> Option<&Secret32> {
-        find(&self.epochs, epoch)
+        find_key(&self.epochs, epoch)
     }
 
-    fn tagged(&self, table: Table, ctx: &Ctx) -> RecordKey {
-        RecordKey::hashed(table, self.hmac(label::RECORD_TAG, ctx))
+    fn derive_record_key(&self, table: Table, ctx: &KdfContext) -> RecordKey {
+        RecordKey::from_hash(table, self.index_hmac(label::RECORD_TAG, ctx))
     }
 
-    fn hmac(&self, label: Label, ctx: &Ctx) -> [u8; 32] {
-        hmac(&self.index, label, ctx)
+    fn index_hmac(&self, label: Label, ctx: &KdfContext) -> [u8; 32] {
+        labeled_hmac(&self.index, label, ctx)
     }
 
-    fn plaintext(&self) -> SecretBytes {
+    fn to_plaintext(&self) -> SecretBytes {
         let keys = self.terms.len() + self.epochs.len() + self.audit.len();
-        let mut w = Writer::with_room(94 + self.slots.len() * (4 + KEM_PUBLIC_BYTES) + keys * 36);
+        let mut w = Writer::with_capacity(94 + self.slots.len() * (4 + KEM_PUBLIC_BYTES) + keys * 36);
         w.u16(FORMAT).u32(self.txn_number).raw(self.txn.seed().expose());
         w.list(&self.slots).list(&self.terms).list(&self.epochs).list(&self.audit);
-        w.raw(self.index.expose()).u64(self.term_since.0);
-        SecretBytes::take(w.into_bytes())
+        w.raw(self.index.expose()).u64(self.term_started_at.0);
+        SecretBytes::from_vec(w.into_bytes())
     }
 
-    fn read(plaintext: &[u8]) -> Result<Self, Malformed> {
+    fn from_plaintext(plaintext: &[u8]) -> Result<Self, Malformed> {
         let mut r = Reader::new(plaintext);
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
@@ -375,54 +390,54 @@ impl Keyring {
             txn_number: r.u32()?,
             txn: SigningKey::from_seed(Secret32::copy_from(r.raw(32)?).ok_or(Malformed::Short)?),
             slots: r.list(SLOTS_MAX)?,
-            terms: series(&mut r)?,
-            epochs: series(&mut r)?,
-            audit: series(&mut r)?,
+            terms: read_key_series(&mut r)?,
+            epochs: read_key_series(&mut r)?,
+            audit: read_key_series(&mut r)?,
             index: Secret32::copy_from(r.raw(32)?).ok_or(Malformed::Short)?,
-            term_since: UnixMs(r.u64()?),
+            term_started_at: UnixMs(r.u64()?),
         };
-        r.end()?;
+        r.expect_end()?;
         if keyring.slots.is_sorted_by(|a, b| a.number < b.number) { Ok(keyring) } else { Err(Malformed::Unknown) }
     }
 }
 
 /// Reads keys in the order of their numbers, at least one.
-fn series(r: &mut Reader<'_>) -> Result<Vec<Numbered>, Malformed> {
-    let keys: Vec<Numbered> = r.list(KEYS_MAX)?;
+fn read_key_series(r: &mut Reader<'_>) -> Result<Vec<NumberedKey>, Malformed> {
+    let keys: Vec<NumberedKey> = r.list(KEYS_MAX)?;
     let ordered = !keys.is_empty() && keys.is_sorted_by(|a, b| a.number < b.number);
     if ordered { Ok(keys) } else { Err(Malformed::Unknown) }
 }
 
 /// Secrets have no Clone, to prevent accidental copies. A renewed keyring is the only reason to copy one.
-fn copy(key: &Secret32) -> Secret32 {
+fn copy_secret(key: &Secret32) -> Secret32 {
     Secret32::copy_from(key.expose()).expect("a 32-byte key is as wide as a 32-byte key")
 }
 
-fn newest(keys: &[Numbered]) -> (u32, &Secret32) {
+fn newest_key(keys: &[NumberedKey]) -> (u32, &Secret32) {
     let last = keys.last().expect("a keyring has a key of every kind");
     (last.number, &last.key)
 }
 
-fn find(keys: &[Numbered], number: u32) -> Option<&Secret32> {
+fn find_key(keys: &[NumberedKey], number: u32) -> Option<&Secret32> {
     keys.iter().rev().find(|k| k.number == number).map(|k| &k.key)
 }
 
-fn hmac(key: &Secret32, label: Label, ctx: &Ctx) -> [u8; 32] {
+fn labeled_hmac(key: &Secret32, label: Label, ctx: &KdfContext) -> [u8; 32] {
     hmac_sha256(key, &[label.as_str().as_bytes(), &[0], ctx.as_slice()])
 }
 
-fn tag_ctx(table: Table, tenant: &Segment) -> Ctx {
-    Ctx::new().u8(table as u8).lp(tenant.as_str().as_bytes())
+fn tenant_tag_context(table: Table, tenant: &Segment) -> KdfContext {
+    KdfContext::new().u8(table as u8).len_prefixed(tenant.as_str().as_bytes())
 }
 
 /// A context without a tenant: an empty string, which no segment can be.
-fn no_tenant(table: Table) -> Ctx {
-    Ctx::new().u8(table as u8).lp(b"")
+fn tenantless_tag_context(table: Table) -> KdfContext {
+    KdfContext::new().u8(table as u8).len_prefixed(b"")
 }
 
 /// The key and the context that seal a keyring.
-fn sealing(root: &Root, lineage: &Lineage) -> (Secret32, Ctx) {
-    let ctx = Ctx::new().fixed(&lineage.0).u32(root.number());
+fn derive_keyring_key(root: &RootKey, lineage: &Lineage) -> (Secret32, KdfContext) {
+    let ctx = KdfContext::new().fixed_width(&lineage.0).u32(root.number());
     (kdf::derive(root.key(), label::KEYRING_KEY, &ctx), ctx)
 }
 

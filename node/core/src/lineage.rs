@@ -1,26 +1,26 @@
 //! How people name a cluster.
 
-use crate::config_chain::read_aloud;
+use crate::config_chain::spoken_fingerprint;
 use crate::name::Lineage;
 use std::str::FromStr;
 
 /// A lineage as people type it: in hexadecimal, or in the five groups of `spoken_fingerprint`.
 #[derive(Clone, Debug)]
-pub struct Named(String);
+pub struct LineageArg(String);
 
-impl FromStr for Named {
+impl FromStr for LineageArg {
     type Err = &'static str;
-    fn from_str(text: &str) -> Result<Named, &'static str> {
+    fn from_str(text: &str) -> Result<LineageArg, &'static str> {
         let plain: String = text.chars().filter(|c| !c.is_whitespace() && *c != '-').collect();
         let good = plain.parse::<Lineage>().is_ok() || (plain.len() == 25 && plain.bytes().all(|b| b.is_ascii_digit()));
-        if good { Ok(Named(plain)) } else { Err("wanted 64 hexadecimal digits, or five groups of five digits") }
+        if good { Ok(LineageArg(plain)) } else { Err("wanted 64 hexadecimal digits, or five groups of five digits") }
     }
 }
 
-impl Named {
+impl LineageArg {
     /// True if `lineage` is this cluster.
-    pub fn is(&self, lineage: &Lineage) -> bool {
-        self.0 == lineage.to_string() || self.0 == read_aloud(lineage).replace(' ', "")
+    pub fn matches(&self, lineage: &Lineage) -> bool {
+        self.0 == lineage.to_string() || self.0 == spoken_fingerprint(lineage).replace(' ', "")
     }
 }
 
@@ -29,12 +29,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_is_named_by_its_lineage_written_or_read_aloud() {
+    fn lineage_arg_accepts_hex_and_spoken_fingerprint() {
         let (ours, other) = (Lineage([7; 32]), Lineage([8; 32]));
-        for name in [ours.to_string(), read_aloud(&ours), read_aloud(&ours).replace(' ', "-")] {
-            let named: Named = name.parse().unwrap();
-            assert_eq!((named.is(&ours), named.is(&other)), (true, false), "{name}");
+        for name in [ours.to_string(), spoken_fingerprint(&ours), spoken_fingerprint(&ours).replace(' ', "-")] {
+            let named: LineageArg = name.parse().unwrap();
+            assert_eq!((named.matches(&ours), named.matches(&other)), (true, false), "{name}");
         }
-        assert!("12345".parse::<Named>().is_err() && "".parse::<Named>().is_err());
+        assert!("12345".parse::<LineageArg>().is_err() && "".parse::<LineageArg>().is_err());
     }
 }

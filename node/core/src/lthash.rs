@@ -25,12 +25,12 @@ impl LtHash {
     }
 
     pub fn add(&mut self, element: &[u8]) {
-        self.each(element, |lane, other| lane.wrapping_add(other));
+        self.combine_element(element, |lane, other| lane.wrapping_add(other));
     }
 
     /// The element must have been added before.
     pub fn remove(&mut self, element: &[u8]) {
-        self.each(element, |lane, other| lane.wrapping_sub(other));
+        self.combine_element(element, |lane, other| lane.wrapping_sub(other));
     }
 
     /// SHA-256 of the byte form.
@@ -39,7 +39,7 @@ impl LtHash {
     }
 
     /// Generic over `combine`: each caller gets a loop of its own, which the compiler can vectorize.
-    fn each(&mut self, element: &[u8], combine: impl Fn(u16, u16) -> u16) {
+    fn combine_element(&mut self, element: &[u8], combine: impl Fn(u16, u16) -> u16) {
         let mut expansion = [0; LTHASH_BYTES];
         let mut xof = Shake128::default();
         xof.update(label::LTHASH.as_str().as_bytes());
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn sum(elements: &[Vec<u8>]) -> LtHash {
+    fn hash_elements(elements: &[Vec<u8>]) -> LtHash {
         let mut hash = LtHash::new();
         elements.iter().for_each(|e| hash.add(e));
         hash
@@ -94,18 +94,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn order_does_not_matter(elements: Vec<Vec<u8>>, seed: prop::sample::Index) {
+        fn lthash_ignores_element_order(elements: Vec<Vec<u8>>, seed: prop::sample::Index) {
             let mut turned = elements.clone();
             if !turned.is_empty() {
                 turned.rotate_left(seed.index(elements.len()));
                 turned.reverse();
             }
-            prop_assert_eq!(sum(&elements), sum(&turned));
+            prop_assert_eq!(hash_elements(&elements), hash_elements(&turned));
         }
 
         #[test]
-        fn add_then_remove_is_nothing(base: Vec<Vec<u8>>, element: Vec<u8>) {
-            let before = sum(&base);
+        fn lthash_remove_undoes_add(base: Vec<Vec<u8>>, element: Vec<u8>) {
+            let before = hash_elements(&base);
             let mut hash = before.clone();
             hash.add(&element);
             prop_assert_ne!(hash.digest(), before.digest());
@@ -116,8 +116,8 @@ mod tests {
     }
 
     #[test]
-    fn twice_is_not_once_nor_never() {
-        let (once, twice) = (sum(&[b"a".to_vec()]), sum(&[b"a".to_vec(), b"a".to_vec()]));
+    fn lthash_counts_duplicate_elements() {
+        let (once, twice) = (hash_elements(&[b"a".to_vec()]), hash_elements(&[b"a".to_vec(), b"a".to_vec()]));
         assert_ne!(once, twice);
         assert_ne!(twice, LtHash::new());
     }

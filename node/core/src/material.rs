@@ -4,8 +4,8 @@
 use crate::algorithm::{Family, Purpose};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::drbg::{Drbg, Fresh};
-use crate::error::words;
-use crate::kdf::{self, Ctx, SALT_BYTES, SU_BYTES, label};
+use crate::error::labeled_enum;
+use crate::kdf::{self, KdfContext, SALT_BYTES, SU_BYTES, label};
 use crate::keyring::Keyring;
 use crate::name::{KeyId, Lineage, MaterialId};
 use crate::object::ObjectRecord;
@@ -22,22 +22,22 @@ pub use crate::algorithm::Algorithm;
 
 /// Cryptographic usage mask (KMIP 2.1 §11.14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Usage(u32);
+pub struct UsageMask(u32);
 
-impl Usage {
+impl UsageMask {
     /// Encrypt and Decrypt.
-    pub const ENCRYPT_DECRYPT: Usage = Usage(0x0000_000C);
+    pub const ENCRYPT_DECRYPT: UsageMask = UsageMask(0x0000_000C);
 
-    pub fn of(algorithm: Algorithm) -> Usage {
+    pub fn for_algorithm(algorithm: Algorithm) -> UsageMask {
         let bits = |purpose: &Purpose| match purpose {
-            Purpose::Encrypt => Usage::ENCRYPT_DECRYPT.0,
+            Purpose::Encrypt => UsageMask::ENCRYPT_DECRYPT.0,
             Purpose::Sign if matches!(algorithm.family(), Family::Hmac(_)) => 0x180,
             Purpose::Sign => 0x3,
             Purpose::Unwrap => 0x20,
             Purpose::Decapsulate => 0x800,
             Purpose::Envelope | Purpose::PublicKey => 0,
         };
-        Usage(algorithm.purposes().iter().map(bits).sum())
+        UsageMask(algorithm.purposes().iter().map(bits).sum())
     }
 
     pub fn bits(self) -> u32 {
@@ -46,11 +46,16 @@ impl Usage {
 
     /// Accepts only a mask that this release knows.
     pub fn from_bits(bits: u32) -> Result<Self, Malformed> {
-        Algorithm::ALL.iter().copied().map(Usage::of).find(|usage| usage.0 == bits).ok_or(Malformed::Unknown)
+        Algorithm::ALL
+            .iter()
+            .copied()
+            .map(UsageMask::for_algorithm)
+            .find(|usage| usage.0 == bits)
+            .ok_or(Malformed::Unknown)
     }
 }
 
-words! {
+labeled_enum! {
     Origin {
         /// Drawn by a node of this cluster.
         Generated = 1 "generated",
@@ -68,7 +73,7 @@ pub struct MaterialContext {
     /// Its first 12 bits choose the bucket.
     pub material: MaterialId,
     pub algorithm: Algorithm,
-    pub usage: Usage,
+    pub usage: UsageMask,
     /// True if the material may leave the cluster.
     pub exportable: bool,
     pub origin: Origin,
@@ -80,14 +85,18 @@ impl MaterialContext {
         self.exportable || self.origin == Origin::Imported
     }
 
-    fn ctx(&self) -> Ctx {
-        let ids = Ctx::new().fixed(&self.tenant.0).fixed(&self.key.0).u32(self.version).fixed(&self.material.0);
+    fn to_kdf_context(self) -> KdfContext {
+        let ids = KdfContext::new()
+            .fixed_width(&self.tenant.0)
+            .fixed_width(&self.key.0)
+            .u32(self.version)
+            .fixed_width(&self.material.0);
         ids.u8(self.algorithm as u8).u32(self.usage.0).u8(u8::from(self.exportable)).u8(self.origin as u8)
     }
 }
 
 /// The bucket of a material id: its first 12 bits.
-pub fn bucket(material: &MaterialId) -> usize {
+pub fn bucket_index(material: &MaterialId) -> usize {
     usize::from(u16::from_be_bytes([material.0[0], material.0[1]]) >> 4)
 }
 
@@ -99,7 +108,7 @@ pub struct Material {
 
 impl Material {
     pub fn generate(context: MaterialContext, draw: Fresh<32>) -> Self {
-        Material::new(context, SecretBytes::take(Secret32::of(draw).expose().to_vec()))
+        Material::new(context, SecretBytes::from_vec(Secret32::from_fresh(draw).expose().to_vec()))
     }
 
     pub fn new(context: MaterialContext, secret: SecretBytes) -> Self {
@@ -115,7 +124,7 @@ impl Material {
     }
 
     /// The key from which ciphertexts derive their message keys.
-    pub(crate) fn key(&self) -> Secret32 {
+    pub(crate) fn aes_key(&self) -> Secret32 {
         let key = Secret32::copy_from(self.secret.expose()).filter(|_| self.context.algorithm == Algorithm::Aes256Gcm);
         key.expect("only AES keys make ciphertexts")
     }
@@ -127,19 +136,19 @@ pub struct WrappingKeys(SecretBytes);
 impl WrappingKeys {
     pub fn generate(drbg: &mut Drbg) -> Self {
         let mut keys = Vec::with_capacity(BUCKETS * 32);
-        (0..BUCKETS).for_each(|_| keys.extend_from_slice(Secret32::of(drbg.fresh()).expose()));
-        WrappingKeys(SecretBytes::take(keys))
+        (0..BUCKETS).for_each(|_| keys.extend_from_slice(Secret32::from_fresh(drbg.fresh()).expose()));
+        WrappingKeys(SecretBytes::from_vec(keys))
     }
 
     /// The plaintext of the bucket record: format u16, epoch j u32, then each key as SU(`E[j]`; lineage j b).
     pub fn seal(&self, keyring: &Keyring, lineage: &Lineage, drbg: &mut Drbg) -> Vec<u8> {
-        let (epoch, wrapping) = keyring.epoch();
-        let mut w = Writer::with_room(6 + BUCKETS * WRAPPED_BYTES);
+        let (epoch, wrapping) = keyring.current_epoch();
+        let mut w = Writer::with_capacity(6 + BUCKETS * WRAPPED_BYTES);
         w.u16(FORMAT).u32(epoch);
         let mut out = w.into_bytes();
         for (b, key) in self.0.expose().as_chunks::<32>().0.iter().enumerate() {
-            let ctx = bucket_ctx(lineage, epoch, b);
-            kdf::seal_onto(&mut out, wrapping, label::BUCKET, &ctx, key, drbg.fresh());
+            let ctx = bucket_kdf_context(lineage, epoch, b);
+            kdf::seal_append(&mut out, wrapping, label::BUCKET, &ctx, key, drbg.fresh());
         }
         out
     }
@@ -150,24 +159,24 @@ impl WrappingKeys {
         let wrapping = keyring.epoch_key(epoch)?;
         let mut keys = Vec::with_capacity(BUCKETS * 32);
         for (b, wrapped) in wrapped.iter().enumerate() {
-            let key = kdf::open(wrapping, label::BUCKET, &bucket_ctx(lineage, epoch, b), wrapped)?;
+            let key = kdf::open(wrapping, label::BUCKET, &bucket_kdf_context(lineage, epoch, b), wrapped)?;
             keys.extend_from_slice(key.expose());
         }
-        Some(WrappingKeys(SecretBytes::take(keys)))
+        Some(WrappingKeys(SecretBytes::from_vec(keys)))
     }
 
     /// The plaintext of a material record: format u16, SU(`G[b]`; tenant key version material-id algorithm usage export
     /// origin).
     pub fn seal_material(&self, material: &Material, salt: Fresh<SALT_BYTES>) -> Vec<u8> {
-        let mut w = Writer::with_room(2 + material.secret.size_bytes() + SU_BYTES);
+        let mut w = Writer::with_capacity(2 + material.secret.size_bytes() + SU_BYTES);
         w.u16(FORMAT);
         let mut out = w.into_bytes();
         let context = &material.context;
-        kdf::seal_onto(
+        kdf::seal_append(
             &mut out,
-            &self.key(&context.material),
+            &self.bucket_key(&context.material),
             label::MATERIAL,
-            &context.ctx(),
+            &context.to_kdf_context(),
             material.secret.expose(),
             salt,
         );
@@ -180,30 +189,35 @@ impl WrappingKeys {
         if *format != FORMAT.to_be_bytes() {
             return None;
         }
-        let opened = kdf::open(&self.key(&context.material), label::MATERIAL, &context.ctx(), sealed)?;
+        let opened =
+            kdf::open(&self.bucket_key(&context.material), label::MATERIAL, &context.to_kdf_context(), sealed)?;
         Some(Material::new(*context, opened))
     }
 
     /// The plaintext of an object's material record: SU(`G[b]`; SHA-256(path spec)). No key's context has the length of a digest.
     pub fn seal_object(&self, object: &ObjectRecord, material: &SecretBytes, salt: Fresh<SALT_BYTES>) -> Vec<u8> {
-        let ((key, ctx), mut out) = (self.object_sealing(object), Vec::with_capacity(material.size_bytes() + SU_BYTES));
-        kdf::seal_onto(&mut out, &key, label::MATERIAL, &ctx, material.expose(), salt);
+        let ((key, ctx), mut out) =
+            (self.object_key_and_context(object), Vec::with_capacity(material.size_bytes() + SU_BYTES));
+        kdf::seal_append(&mut out, &key, label::MATERIAL, &ctx, material.expose(), salt);
         out
     }
 
     pub fn open_object(&self, object: &ObjectRecord, sealed: &[u8]) -> Option<SecretBytes> {
-        let (key, ctx) = self.object_sealing(object);
+        let (key, ctx) = self.object_key_and_context(object);
         kdf::open(&key, label::MATERIAL, &ctx, sealed)
     }
 
-    fn object_sealing(&self, object: &ObjectRecord) -> (Secret32, Ctx) {
+    fn object_key_and_context(&self, object: &ObjectRecord) -> (Secret32, KdfContext) {
         let bound = crate::crypto::sha256(&[object.path.to_string().as_bytes(), &object.spec.to_bytes()]);
-        (self.key(&MaterialId(*object.path.id.0.first_chunk().expect("half of an id"))), Ctx::new().fixed(&bound.0))
+        (
+            self.bucket_key(&MaterialId(*object.path.id.0.first_chunk().expect("half of an id"))),
+            KdfContext::new().fixed_width(&bound.0),
+        )
     }
 
-    fn key(&self, material: &MaterialId) -> Secret32 {
+    fn bucket_key(&self, material: &MaterialId) -> Secret32 {
         let keys = self.0.expose().as_chunks::<32>().0;
-        Secret32::copy_from(&keys[bucket(material)]).expect("a bucket key has 32 bytes")
+        Secret32::copy_from(&keys[bucket_index(material)]).expect("a bucket key has 32 bytes")
     }
 }
 
@@ -215,13 +229,13 @@ fn parse_buckets(bytes: &[u8]) -> Result<(u32, &[[u8; WRAPPED_BYTES]]), Malforme
     }
     let epoch = r.u32()?;
     let wrapped = r.raw(BUCKETS * WRAPPED_BYTES)?.as_chunks::<WRAPPED_BYTES>().0;
-    r.end()?;
+    r.expect_end()?;
     Ok((epoch, wrapped))
 }
 
-fn bucket_ctx(lineage: &Lineage, epoch: u32, bucket: usize) -> Ctx {
+fn bucket_kdf_context(lineage: &Lineage, epoch: u32, bucket: usize) -> KdfContext {
     let bucket = u16::try_from(bucket).expect("a bucket's number has 12 bits");
-    Ctx::new().fixed(&lineage.0).u32(epoch).u16(bucket)
+    KdfContext::new().fixed_width(&lineage.0).u32(epoch).u16(bucket)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 /// Nodes in a member list, at most, including retired ones.
 pub const MEMBERS_MAX: usize = 1_024;
 /// Voters and learners of a cluster together, at most.
-pub const PRESENT_MAX: usize = 64;
+pub const ACTIVE_MEMBERS_MAX: usize = 64;
 /// Holders of shares, at most. GF(2^8) allows 255 shares, which is far more than a cluster needs.
 pub const HOLDERS_MAX: usize = 64;
 /// Longest age recipient, in bytes (an X25519 recipient has 62).
@@ -16,12 +16,12 @@ pub const RECIPIENT_BYTES_MAX: usize = 256;
 
 const FORMAT: u16 = 1;
 /// Format of a member list that names the previous voters.
-const FORMAT_FOLLOWING: u16 = 2;
+const FORMAT_WITH_PREVIOUS_VOTERS: u16 = 2;
 const GENESIS_DOMAIN: &[u8] = b"claviger/v1/genesis\0";
 
 /// The intended role of a node in Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum MemberRole {
     /// Votes and stores.
     Voter,
     /// Stores.
@@ -38,16 +38,16 @@ pub struct Member {
     pub key: VerifyingKey,
     /// The disk that it was enrolled with. A wiped disk has another id.
     pub disk: DiskId,
-    pub role: Role,
+    pub role: MemberRole,
 }
 
 impl Canonical for Member {
     fn write(&self, w: &mut Writer) {
         w.u64(self.node.0).raw(&self.key.0).raw(&self.disk.0);
         w.u8(match self.role {
-            Role::Voter => 1,
-            Role::Learner => 2,
-            Role::Retired => 3,
+            MemberRole::Voter => 1,
+            MemberRole::Learner => 2,
+            MemberRole::Retired => 3,
         });
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -56,9 +56,9 @@ impl Canonical for Member {
             key: VerifyingKey::read(r)?,
             disk: DiskId::read(r)?,
             role: match r.u8()? {
-                1 => Role::Voter,
-                2 => Role::Learner,
-                3 => Role::Retired,
+                1 => MemberRole::Voter,
+                2 => MemberRole::Learner,
+                3 => MemberRole::Retired,
                 _ => return Err(Malformed::Unknown),
             },
         })
@@ -74,13 +74,13 @@ pub struct MemberList {
     /// used again.
     pub members: Vec<Member>,
     /// The intended voters before the last change; empty in the first epoch. Raft may still have to replace them.
-    pub before: BTreeSet<NodeId>,
+    pub previous_voters: BTreeSet<NodeId>,
 }
 
 impl MemberList {
     /// The member list of a new cluster.
-    pub fn first(members: Vec<Member>) -> MemberList {
-        MemberList { epoch: 1, members, before: BTreeSet::new() }
+    pub fn initial(members: Vec<Member>) -> MemberList {
+        MemberList { epoch: 1, members, previous_voters: BTreeSet::new() }
     }
 
     /// Also finds retired members.
@@ -94,35 +94,36 @@ impl MemberList {
 
     /// The intended voters.
     pub fn voters(&self) -> BTreeSet<NodeId> {
-        self.in_role(|role| role == Role::Voter)
+        self.nodes_with_role(|role| role == MemberRole::Voter)
     }
 
     /// Voters and learners.
-    pub fn present(&self) -> BTreeSet<NodeId> {
-        self.in_role(|role| role != Role::Retired)
+    pub fn active_nodes(&self) -> BTreeSet<NodeId> {
+        self.nodes_with_role(|role| role != MemberRole::Retired)
     }
 
     /// True if Raft may have these voters while this list is the newest: its own voters, or the previous ones.
-    pub fn seats(&self, voters: &BTreeSet<NodeId>) -> bool {
-        *voters == self.voters() || (!self.before.is_empty() && *voters == self.before)
+    pub fn allows_voter_set(&self, voters: &BTreeSet<NodeId>) -> bool {
+        *voters == self.voters() || (!self.previous_voters.is_empty() && *voters == self.previous_voters)
     }
 
     /// True if `next` may follow this list: all members stay and keep their keys and disks, no retired member returns, no key or
     /// disk occurs twice, and at least one node votes.
-    pub fn leads_to(&self, next: &MemberList) -> bool {
+    pub fn is_valid_successor(&self, next: &MemberList) -> bool {
         let stays = |old: &Member| {
             let same = |new: &&Member| new.key == old.key && new.disk == old.disk;
-            let back = |new: &&Member| old.role == Role::Retired && new.role != Role::Retired;
+            let back = |new: &&Member| old.role == MemberRole::Retired && new.role != MemberRole::Retired;
             next.member(old.node).filter(same).is_some_and(|new| !back(&new))
         };
         let once = |take: fn(&Member) -> &[u8]| {
             next.members.iter().map(take).collect::<BTreeSet<_>>().len() == next.members.len()
         };
-        let comes = |new: &Member| self.member(new.node).is_some() || new.role != Role::Retired;
+        let comes = |new: &Member| self.member(new.node).is_some() || new.role != MemberRole::Retired;
         next.epoch == self.epoch + 1
-            && (next.before == self.voters() || (next.before == self.before && next.keeps_the_votes_of(self)))
+            && (next.previous_voters == self.voters()
+                || (next.previous_voters == self.previous_voters && next.has_same_voters_as(self)))
             && !next.voters().is_empty()
-            && next.present().len() <= PRESENT_MAX
+            && next.active_nodes().len() <= ACTIVE_MEMBERS_MAX
             && self.members.iter().all(stays)
             && next.members.iter().all(comes)
             && once(|m| &m.key.0)
@@ -131,67 +132,70 @@ impl MemberList {
 
     /// Prepares this list to follow `old`. If no node gains or loses a vote, Raft may still be replacing the voters before those
     /// of `old`. So a node can join although a new voter has not caught up, and perhaps never will.
-    pub fn behind(self, old: &MemberList) -> MemberList {
-        let before = if self.keeps_the_votes_of(old) { old.before.clone() } else { self.before };
-        MemberList { before, ..self }
+    pub fn carry_over_previous_voters(self, old: &MemberList) -> MemberList {
+        let previous_voters =
+            if self.has_same_voters_as(old) { old.previous_voters.clone() } else { self.previous_voters };
+        MemberList { previous_voters, ..self }
     }
 
     /// True if the voters are unchanged, and all voters before them are still members.
-    fn keeps_the_votes_of(&self, old: &MemberList) -> bool {
-        !old.before.is_empty() && self.voters() == old.voters() && old.before.is_subset(&self.present())
+    fn has_same_voters_as(&self, old: &MemberList) -> bool {
+        !old.previous_voters.is_empty()
+            && self.voters() == old.voters()
+            && old.previous_voters.is_subset(&self.active_nodes())
     }
 
     /// True if `survivor` is the only voter, and the other members are exactly those in `stay`.
-    pub fn is_left_to(&self, survivor: &Member, stay: &BTreeSet<NodeId>) -> bool {
+    pub fn is_reduced_to_survivor(&self, survivor: &Member, stay: &BTreeSet<NodeId>) -> bool {
         let left = stay.iter().copied().chain([survivor.node]).collect();
         self.member(survivor.node) == Some(survivor)
             && !stay.contains(&survivor.node)
             && self.voters() == BTreeSet::from([survivor.node])
-            && self.present() == left
+            && self.active_nodes() == left
     }
 
     /// The next member list, with `survivor`, an old or a new member, as the only voter. Members in `stay` become learners, and
-    /// all others are retired. [`MemberList::leads_to`] decides whether it may follow.
-    pub fn left_to(&self, survivor: &Member, stay: &BTreeSet<NodeId>) -> MemberList {
-        let stays = |member: &Member| member.role != Role::Retired && stay.contains(&member.node);
-        let role = |member: &Member| if stays(member) { Role::Learner } else { Role::Retired };
+    /// all others are retired. [`MemberList::is_valid_successor`] decides whether it may follow.
+    pub fn reduce_to_survivor(&self, survivor: &Member, stay: &BTreeSet<NodeId>) -> MemberList {
+        let stays = |member: &Member| member.role != MemberRole::Retired && stay.contains(&member.node);
+        let role = |member: &Member| if stays(member) { MemberRole::Learner } else { MemberRole::Retired };
         let mut members: Vec<Member> =
             self.members.iter().map(|member| Member { role: role(member), ..member.clone() }).collect();
         members.retain(|member| member.node != survivor.node);
         members.push(survivor.clone());
         members.sort_unstable_by_key(|member| member.node);
-        MemberList { epoch: self.epoch + 1, members, before: self.voters() }
+        MemberList { epoch: self.epoch + 1, members, previous_voters: self.voters() }
     }
 
-    fn in_role(&self, is: impl Fn(Role) -> bool) -> BTreeSet<NodeId> {
+    fn nodes_with_role(&self, is: impl Fn(MemberRole) -> bool) -> BTreeSet<NodeId> {
         self.members.iter().filter(|m| is(m.role)).map(|m| m.node).collect()
     }
 
-    fn ordered(&self) -> bool {
+    fn is_sorted(&self) -> bool {
         self.members.is_sorted_by(|a, b| a.node < b.node)
     }
 }
 
 impl Canonical for MemberList {
     fn write(&self, w: &mut Writer) {
-        let following = !self.before.is_empty();
-        w.u16(if following { FORMAT_FOLLOWING } else { FORMAT }).u64(self.epoch).list(&self.members);
+        let following = !self.previous_voters.is_empty();
+        w.u16(if following { FORMAT_WITH_PREVIOUS_VOTERS } else { FORMAT }).u64(self.epoch).list(&self.members);
         if following {
-            w.list(&self.before.iter().copied().collect::<Vec<_>>());
+            w.list(&self.previous_voters.iter().copied().collect::<Vec<_>>());
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let following = match r.u16()? {
             FORMAT => false,
-            FORMAT_FOLLOWING => true,
+            FORMAT_WITH_PREVIOUS_VOTERS => true,
             _ => return Err(Malformed::Unknown),
         };
         let (epoch, members) = (r.u64()?, r.list(MEMBERS_MAX)?);
         let before: Vec<NodeId> = if following { r.list(MEMBERS_MAX)? } else { Vec::new() };
-        let roster = MemberList { epoch, members, before: before.iter().copied().collect() };
+        let member_list = MemberList { epoch, members, previous_voters: before.iter().copied().collect() };
         // The first epoch has no previous voters; every later one has some.
-        let whole = roster.ordered() && before.is_sorted_by(|a, b| a < b) && (epoch > 1) != before.is_empty();
-        if whole { Ok(roster) } else { Err(Malformed::Unknown) }
+        let whole = member_list.is_sorted() && before.is_sorted_by(|a, b| a < b) && (epoch > 1) != before.is_empty();
+        if whole { Ok(member_list) } else { Err(Malformed::Unknown) }
     }
 }
 
@@ -211,7 +215,7 @@ pub struct CustodianKeys {
 impl Canonical for CustodianKeys {
     fn write(&self, w: &mut Writer) {
         self.identity.write(w);
-        w.lp(self.recipient.as_bytes()).raw(&self.signing.0).raw(&self.duties.0);
+        w.len_prefixed(self.recipient.as_bytes()).raw(&self.signing.0).raw(&self.duties.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(CustodianKeys {
@@ -225,7 +229,7 @@ impl Canonical for CustodianKeys {
 
 /// A custodian, and the public part of the share that they hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holder {
+pub struct ShareHolder {
     pub keys: CustodianKeys,
     /// x of the share, 1..=n.
     pub index: u8,
@@ -235,13 +239,13 @@ pub struct Holder {
     pub proof_key: VerifyingKey,
 }
 
-impl Canonical for Holder {
+impl Canonical for ShareHolder {
     fn write(&self, w: &mut Writer) {
         self.keys.write(w);
         w.u8(self.index).raw(&self.digest.0).raw(&self.proof_key.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Holder {
+        Ok(ShareHolder {
             keys: CustodianKeys::read(r)?,
             index: r.u8()?,
             digest: Digest::read(r)?,
@@ -260,7 +264,7 @@ pub struct Custodians {
     /// How many shares open the cluster, 2..=n.
     pub threshold: u8,
     /// In the order of their indices, 1..=n.
-    pub holders: Vec<Holder>,
+    pub holders: Vec<ShareHolder>,
 }
 
 impl Canonical for Custodians {
@@ -303,7 +307,7 @@ pub struct Genesis {
     /// The first transaction key.
     pub txn_public: VerifyingKey,
     /// The first member list, epoch 1.
-    pub roster: MemberList,
+    pub member_list: MemberList,
 }
 
 impl Genesis {
@@ -323,7 +327,7 @@ impl Canonical for Genesis {
         self.region.write(w);
         w.raw(&self.nonce).u64(self.initialized_at.0).u8(self.threshold).list(&self.custodians);
         w.raw(&self.txn_public.0);
-        self.roster.write(w);
+        self.member_list.write(w);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
@@ -337,7 +341,7 @@ impl Canonical for Genesis {
             threshold: r.u8()?,
             custodians: r.list(HOLDERS_MAX)?,
             txn_public: VerifyingKey::read(r)?,
-            roster: MemberList::read(r)?,
+            member_list: MemberList::read(r)?,
         })
     }
 }
@@ -381,78 +385,120 @@ impl Canonical for SignedGenesis {
 mod tests {
     use super::*;
 
-    fn line(n: u64, role: Role) -> Member {
+    fn test_member(n: u64, role: MemberRole) -> Member {
         let byte = n as u8;
         Member { node: NodeId(n), key: VerifyingKey([byte; 32]), disk: DiskId([byte; 16]), role }
     }
 
-    fn next(before: &MemberList, members: Vec<Member>) -> MemberList {
-        MemberList { epoch: before.epoch + 1, members, before: before.voters() }
+    fn next_member_list(before: &MemberList, members: Vec<Member>) -> MemberList {
+        MemberList { epoch: before.epoch + 1, members, previous_voters: before.voters() }
     }
 
     #[test]
-    fn a_roster_leads_to_one_in_which_nobody_vanishes_comes_back_or_becomes_another() {
-        use Role::{Learner, Retired, Voter};
-        let first = MemberList::first(vec![line(1, Voter), line(2, Voter)]);
-        let good = |members: Vec<Member>| first.leads_to(&next(&first, members));
-        assert!(good(vec![line(1, Voter), line(2, Voter), line(3, Learner)]));
-        assert!(good(vec![line(1, Voter), line(2, Learner)]) && good(vec![line(1, Voter), line(2, Retired)]));
-        assert!(!good(vec![line(1, Voter)]), "2 vanished");
-        assert!(!good(vec![line(1, Learner), line(2, Learner)]), "nobody votes");
-        assert!(!good(vec![line(1, Voter), line(2, Voter), line(3, Retired)]), "3 never was here");
-        assert!(!good(vec![line(1, Voter), Member { disk: DiskId([9; 16]), ..line(2, Voter) }]), "another disk");
-        assert!(!good(vec![line(1, Voter), Member { key: VerifyingKey([9; 32]), ..line(2, Voter) }]), "another key");
-        let twin = Member { node: NodeId(3), ..line(2, Learner) };
-        assert!(!good(vec![line(1, Voter), line(2, Voter), twin]), "one key and disk under two numbers");
-        let gone = next(&first, vec![line(1, Voter), line(2, Retired)]);
-        assert!(!gone.leads_to(&next(&gone, vec![line(1, Voter), line(2, Learner)])), "2 came back");
+    fn successor_list_cannot_drop_revive_or_alter_members() {
+        use MemberRole::{Learner, Retired, Voter};
+        let first = MemberList::initial(vec![test_member(1, Voter), test_member(2, Voter)]);
+        let good = |members: Vec<Member>| first.is_valid_successor(&next_member_list(&first, members));
+        assert!(good(vec![test_member(1, Voter), test_member(2, Voter), test_member(3, Learner)]));
         assert!(
-            !first.leads_to(&MemberList { epoch: 3, ..next(&first, first.members.clone()) }),
+            good(vec![test_member(1, Voter), test_member(2, Learner)])
+                && good(vec![test_member(1, Voter), test_member(2, Retired)])
+        );
+        assert!(!good(vec![test_member(1, Voter)]), "2 vanished");
+        assert!(!good(vec![test_member(1, Learner), test_member(2, Learner)]), "nobody votes");
+        assert!(!good(vec![test_member(1, Voter), test_member(2, Voter), test_member(3, Retired)]), "3 never was here");
+        assert!(
+            !good(vec![test_member(1, Voter), Member { disk: DiskId([9; 16]), ..test_member(2, Voter) }]),
+            "another disk"
+        );
+        assert!(
+            !good(vec![test_member(1, Voter), Member { key: VerifyingKey([9; 32]), ..test_member(2, Voter) }]),
+            "another key"
+        );
+        let twin = Member { node: NodeId(3), ..test_member(2, Learner) };
+        assert!(!good(vec![test_member(1, Voter), test_member(2, Voter), twin]), "one key and disk under two numbers");
+        let gone = next_member_list(&first, vec![test_member(1, Voter), test_member(2, Retired)]);
+        assert!(
+            !gone.is_valid_successor(&next_member_list(&gone, vec![test_member(1, Voter), test_member(2, Learner)])),
+            "2 came back"
+        );
+        assert!(
+            !first.is_valid_successor(&MemberList { epoch: 3, ..next_member_list(&first, first.members.clone()) }),
             "an epoch was left out"
         );
-        assert!(!first.leads_to(&MemberList { before: BTreeSet::new(), ..next(&first, first.members.clone()) }));
+        assert!(!first.is_valid_successor(&MemberList {
+            previous_voters: BTreeSet::new(),
+            ..next_member_list(&first, first.members.clone())
+        }));
     }
 
     #[test]
     fn raft_may_have_the_voters_of_this_epoch_or_of_the_one_before() {
         let set = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
-        let first = MemberList::first(vec![line(1, Role::Voter), line(2, Role::Voter)]);
-        assert!(first.seats(&set(&[1, 2])) && !first.seats(&set(&[])) && !first.seats(&set(&[1])));
-        let second = next(&first, vec![line(1, Role::Voter), line(2, Role::Voter), line(3, Role::Voter)]);
-        assert!(second.seats(&set(&[1, 2])) && second.seats(&set(&[1, 2, 3])) && !second.seats(&set(&[1, 3])));
+        let first = MemberList::initial(vec![test_member(1, MemberRole::Voter), test_member(2, MemberRole::Voter)]);
+        assert!(
+            first.allows_voter_set(&set(&[1, 2]))
+                && !first.allows_voter_set(&set(&[]))
+                && !first.allows_voter_set(&set(&[1]))
+        );
+        let second = next_member_list(
+            &first,
+            vec![
+                test_member(1, MemberRole::Voter),
+                test_member(2, MemberRole::Voter),
+                test_member(3, MemberRole::Voter),
+            ],
+        );
+        assert!(
+            second.allows_voter_set(&set(&[1, 2]))
+                && second.allows_voter_set(&set(&[1, 2, 3]))
+                && !second.allows_voter_set(&set(&[1, 3]))
+        );
     }
 
     #[test]
-    fn nobody_waits_to_join_for_a_voter_that_has_not_caught_up() {
-        use Role::{Learner, Retired, Voter};
+    fn node_can_join_while_new_voter_has_not_caught_up() {
+        use MemberRole::{Learner, Retired, Voter};
         let set = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
-        let first = MemberList::first(vec![line(1, Voter), line(2, Voter), line(3, Learner)]);
-        let swapped = next(&first, vec![line(1, Voter), line(2, Learner), line(3, Voter)]);
-        let after = |change: (u64, Role)| {
+        let first = MemberList::initial(vec![test_member(1, Voter), test_member(2, Voter), test_member(3, Learner)]);
+        let swapped =
+            next_member_list(&first, vec![test_member(1, Voter), test_member(2, Learner), test_member(3, Voter)]);
+        let after = |change: (u64, MemberRole)| {
             let mut members = swapped.members.clone();
             members.retain(|member| member.node.0 != change.0);
-            members.push(line(change.0, change.1));
+            members.push(test_member(change.0, change.1));
             members.sort_unstable_by_key(|member| member.node);
-            next(&swapped, members).behind(&swapped)
+            next_member_list(&swapped, members).carry_over_previous_voters(&swapped)
         };
         let joined = after((4, Learner));
-        assert!(swapped.leads_to(&joined) && joined.seats(&set(&[1, 2])) && joined.seats(&set(&[1, 3])));
-        assert!(swapped.leads_to(&MemberList { before: swapped.voters(), ..joined.clone() }), "Raft may have followed");
+        assert!(
+            swapped.is_valid_successor(&joined)
+                && joined.allows_voter_set(&set(&[1, 2]))
+                && joined.allows_voter_set(&set(&[1, 3]))
+        );
+        assert!(
+            swapped.is_valid_successor(&MemberList { previous_voters: swapped.voters(), ..joined.clone() }),
+            "Raft may have followed"
+        );
         for (change, why) in
             [((3, Learner), "a voter became a learner"), ((2, Retired), "a previous voter was retired")]
         {
             let other = after(change);
-            assert!(other.before == swapped.voters() && !other.seats(&set(&[1, 2])), "{why}");
-            assert!(!swapped.leads_to(&MemberList { before: swapped.before.clone(), ..other }), "{why}");
+            assert!(other.previous_voters == swapped.voters() && !other.allows_voter_set(&set(&[1, 2])), "{why}");
+            assert!(
+                !swapped.is_valid_successor(&MemberList { previous_voters: swapped.previous_voters.clone(), ..other }),
+                "{why}"
+            );
         }
     }
 
     #[test]
-    fn a_roster_is_read_as_it_was_written() {
-        let first = MemberList::first(vec![line(1, Role::Voter)]);
-        let second = next(&first, vec![line(1, Role::Voter), line(2, Role::Learner)]);
-        for roster in [&first, &second] {
-            assert_eq!(MemberList::from_bytes(&roster.to_bytes()).as_ref(), Ok(roster));
+    fn member_list_round_trips() {
+        let first = MemberList::initial(vec![test_member(1, MemberRole::Voter)]);
+        let second =
+            next_member_list(&first, vec![test_member(1, MemberRole::Voter), test_member(2, MemberRole::Learner)]);
+        for member_list in [&first, &second] {
+            assert_eq!(MemberList::from_bytes(&member_list.to_bytes()).as_ref(), Ok(member_list));
         }
         assert_eq!(first.to_bytes()[..2], [0, 1], "the first is of the format that founded every cluster so far");
         let orphan = MemberList { epoch: 2, ..first };

@@ -41,7 +41,7 @@ macro_rules! mutants {
             pub const ALL: &[Mutant] = &[$(Mutant::$name),+];
 
             /// The displayed name.
-            pub fn word(self) -> &'static str {
+            pub fn as_str(self) -> &'static str {
                 match self {
                     $(Mutant::$name => $word),+
                 }
@@ -136,7 +136,7 @@ mod chosen {
     use std::collections::BTreeMap;
 
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct Branch {
+    pub struct BranchStats {
         /// True if this run takes the branch now and then.
         pub on: bool,
         /// How often the run reached the branch.
@@ -146,24 +146,24 @@ mod chosen {
     }
 
     /// Rare branches by name.
-    pub type Rare = BTreeMap<&'static str, Branch>;
+    pub type RareBranches = BTreeMap<&'static str, BranchStats>;
 
     #[derive(Default)]
-    struct Chosen {
+    struct RunState {
         mutant: Option<Mutant>,
         /// The bug that the run is about, planted or not.
         meant: Option<Mutant>,
         executed: u64,
-        dice: Option<u64>,
-        rare: Rare,
+        prng: Option<u64>,
+        rare: RareBranches,
     }
 
-    thread_local! { static CHOSEN: RefCell<Chosen> = RefCell::default(); }
+    thread_local! { static CHOSEN: RefCell<RunState> = RefCell::default(); }
 
     /// Begins a run on this thread. If no bug is planted, `control_for` is the bug for which this is the control run.
     /// `seed` chooses the rare branches.
-    pub fn begin(mutant: Option<Mutant>, beside: Option<Mutant>, seed: u64) {
-        CHOSEN.set(Chosen { mutant, meant: mutant.or(beside), dice: Some(seed), ..Chosen::default() });
+    pub fn begin_run(mutant: Option<Mutant>, control_for: Option<Mutant>, seed: u64) {
+        CHOSEN.set(RunState { mutant, meant: mutant.or(control_for), prng: Some(seed), ..RunState::default() });
     }
 
     pub fn meant(bug: Mutant) -> bool {
@@ -171,13 +171,13 @@ mod chosen {
     }
 
     /// Since [`begin_run`]: how often the planted bug was executed, and the rare branches.
-    pub fn told() -> (u64, Rare) {
+    pub fn run_stats() -> (u64, RareBranches) {
         CHOSEN.with_borrow(|chosen| (chosen.executed, chosen.rare.clone()))
     }
 
     /// Takes no more rare branches.
-    pub fn rest() {
-        CHOSEN.with_borrow_mut(|chosen| chosen.dice = None);
+    pub fn stop_rare_branches() {
+        CHOSEN.with_borrow_mut(|chosen| chosen.prng = None);
     }
 
     /// Runs `req` without the planted bug: the bug is meant for the code around a library, not for the library's own answers.
@@ -200,28 +200,32 @@ mod chosen {
     /// True if the branch must be taken: in half of all runs never, otherwise once in eight times.
     pub fn buggify(name: &'static str) -> bool {
         CHOSEN.with_borrow_mut(|chosen| {
-            let Some(dice) = &mut chosen.dice else { return false };
-            let branch =
-                chosen.rare.entry(name).or_insert_with(|| Branch { on: is_on(*dice, name), ..Branch::default() });
+            let Some(prng) = &mut chosen.prng else { return false };
+            let branch = chosen
+                .rare
+                .entry(name)
+                .or_insert_with(|| BranchStats { on: is_branch_enabled(*prng, name), ..BranchStats::default() });
             branch.reached += 1;
             if !branch.on {
                 return false;
             }
-            *dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let taken = *dice >> 61 == 0;
+            *prng = prng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let taken = *prng >> 61 == 0;
             branch.taken += u64::from(taken);
             taken
         })
     }
 
-    fn is_on(seed: u64, name: &str) -> bool {
+    fn is_branch_enabled(seed: u64, name: &str) -> bool {
         let hash = name.bytes().fold(seed, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
         (hash >> 40) & 1 == 1
     }
 }
 
 #[cfg(feature = "mutants")]
-pub use chosen::{Branch, Rare, begin, buggify, meant, mutation, rest, told, unplanted};
+pub use chosen::{
+    BranchStats, RareBranches, begin_run, buggify, meant, mutation, run_stats, stop_rare_branches, unplanted,
+};
 
 /// Runs `req`. This build has no planted bugs.
 #[cfg(not(feature = "mutants"))]

@@ -49,7 +49,7 @@ impl fmt::Display for Segment {
 
 impl Canonical for Segment {
     fn write(&self, w: &mut Writer) {
-        w.lp(self.0.as_bytes());
+        w.len_prefixed(self.0.as_bytes());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         r.text(SEGMENT_BYTES_MAX)?.parse().map_err(|_| Malformed::Unknown)
@@ -65,7 +65,7 @@ pub struct KeyName {
 
 impl KeyName {
     /// True if `s` is the text of this name. Cheaper than parsing, for callers that read the same name many times.
-    pub fn is_written(&self, s: &str) -> bool {
+    pub fn equals_text(&self, s: &str) -> bool {
         let rest = s.strip_prefix(TENANTS).and_then(|rest| rest.strip_prefix(self.tenant.as_str()));
         rest.and_then(|rest| rest.strip_prefix(KEYS)) == Some(self.key.as_str())
     }
@@ -114,7 +114,7 @@ pub enum IdentityKind {
 
 impl IdentityKind {
     /// The kind as written in the URI.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             IdentityKind::Node => "node",
             IdentityKind::Operator => "operator",
@@ -129,7 +129,7 @@ impl FromStr for IdentityKind {
     fn from_str(s: &str) -> Result<Self, BadName> {
         use IdentityKind::*;
         let all = [Node, Operator, Custodian, Service];
-        all.into_iter().find(|k| k.word() == s).ok_or(BadName("one of node, operator, custodian, service"))
+        all.into_iter().find(|k| k.as_str() == s).ok_or(BadName("one of node, operator, custodian, service"))
     }
 }
 
@@ -155,13 +155,13 @@ impl FromStr for Identity {
 
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "spiffe://{}/claviger/{}/{}", self.domain, self.kind.word(), self.name)
+        write!(f, "spiffe://{}/claviger/{}/{}", self.domain, self.kind.as_str(), self.name)
     }
 }
 
 impl Canonical for Identity {
     fn write(&self, w: &mut Writer) {
-        w.lp(self.to_string().as_bytes());
+        w.len_prefixed(self.to_string().as_bytes());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         r.text(IDENTITY_BYTES_MAX)?.parse().map_err(|_| Malformed::Unknown)
@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_names_that_only_look_right() {
+    fn refuses_malformed_names() {
         for bad in ["", "A", "-a", ".a", "a b", "a/b", "ä", "a\n", &"a".repeat(64)] {
             assert!(bad.parse::<Segment>().is_err(), "{bad:?}");
         }
@@ -268,21 +268,21 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_written_in_one_way() {
+    fn key_name_equals_only_its_exact_text() {
         let names =
             ["tenants/a/keys/b", "tenants/a/keys/bb", "tenants/aa/keys/b", "tenants/b/keys/a", "tenants/a/keys/b-a"];
         for name in names {
             let key: KeyName = name.parse().unwrap();
-            assert!(names.iter().all(|other| key.is_written(other) == (*other == name)), "{name}");
+            assert!(names.iter().all(|other| key.equals_text(other) == (*other == name)), "{name}");
             for cut in 0..name.len() {
-                assert!(!key.is_written(&name[..cut]) && !key.is_written(&name[cut + 1..]), "{name} {cut}");
+                assert!(!key.equals_text(&name[..cut]) && !key.equals_text(&name[cut + 1..]), "{name} {cut}");
             }
-            assert!(!key.is_written(&format!("{name}/")) && !key.is_written(&name.to_uppercase()));
+            assert!(!key.equals_text(&format!("{name}/")) && !key.equals_text(&name.to_uppercase()));
         }
     }
 
     #[test]
-    fn a_name_prints_as_it_was_read() {
+    fn names_round_trip_through_text() {
         let key = "tenants/acme/keys/invoice-2024";
         assert_eq!(key.parse::<KeyName>().unwrap().to_string(), key);
         let who = "spiffe://example.org/claviger/custodian/alice";

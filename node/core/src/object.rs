@@ -2,7 +2,7 @@
 //! becomes an object. Numbers of kinds, states, algorithms and usages are those of KMIP 1.4 §9.1.3.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::error::{InvalidRequest, words};
+use crate::error::{InvalidRequest, labeled_enum};
 use crate::name::{BadName, ObjectId, Segment};
 use crate::time::UnixMs;
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ pub const AES: u32 = 3;
 
 const FORMAT: u16 = 1;
 
-words! {
+labeled_enum! {
     ObjectKind {
         Certificate = 1 "certificate",
         SymmetricKey = 2 "symmetric_key",
@@ -41,7 +41,7 @@ impl ObjectKind {
     }
 }
 
-words! {
+labeled_enum! {
     /// NIST SP 800-57 part 1 §7. An object never returns to an earlier state.
     ObjectState {
         PreActive = 1 "pre_active",
@@ -100,7 +100,7 @@ pub struct ObjectSpec {
 }
 
 impl ObjectSpec {
-    pub fn raw(kind: ObjectKind, algorithm: u32, length_bits: u32, usage: u32) -> ObjectSpec {
+    pub fn new_raw(kind: ObjectKind, algorithm: u32, length_bits: u32, usage: u32) -> ObjectSpec {
         ObjectSpec { kind, algorithm, length_bits, usage, wrapped: false, frame: Vec::new() }
     }
 }
@@ -121,7 +121,7 @@ pub struct ObjectMetadata {
 }
 
 impl ObjectMetadata {
-    pub fn check(&self) -> Result<(), InvalidRequest> {
+    pub fn validate(&self) -> Result<(), InvalidRequest> {
         let is_name = |name: &String| (1..=NAME_BYTES_MAX).contains(&name.len());
         let ObjectMetadata { names, attributes } = self;
         if names.len() > NAMES_MAX || !names.iter().all(is_name) || BTreeSet::from_iter(names).len() < names.len() {
@@ -159,7 +159,7 @@ impl ObjectRecord {
     /// Only an active key protects new data. A revoked one still decrypts and verifies.
     pub fn check_use(&self, usage: ObjectUse) -> Result<(), InvalidRequest> {
         let protects = matches!(usage, ObjectUse::Encrypt | ObjectUse::MacGenerate);
-        Err(InvalidRequest::Unmet(match self.state() {
+        Err(InvalidRequest::FailedPrecondition(match self.state() {
             _ if self.spec.kind != ObjectKind::SymmetricKey || self.spec.wrapped => {
                 "the object is not a symmetric key that the node can read"
             }
@@ -202,20 +202,23 @@ impl Canonical for ObjectSpec {
             .u32(self.length_bits)
             .u32(self.usage)
             .bool(self.wrapped)
-            .lp(&self.frame);
+            .len_prefixed(&self.frame);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let raw = ObjectSpec::raw(ObjectKind::read(r)?, r.u32()?, r.u32()?, r.u32()?);
-        Ok(ObjectSpec { wrapped: r.bool()?, frame: r.lp(FRAME_BYTES_MAX)?.to_vec(), ..raw })
+        let raw = ObjectSpec::new_raw(ObjectKind::read(r)?, r.u32()?, r.u32()?, r.u32()?);
+        Ok(ObjectSpec { wrapped: r.bool()?, frame: r.len_prefixed(FRAME_BYTES_MAX)?.to_vec(), ..raw })
     }
 }
 
 impl Canonical for ObjectAttribute {
     fn write(&self, w: &mut Writer) {
-        w.lp(self.name.as_bytes()).lp(&self.value);
+        w.len_prefixed(self.name.as_bytes()).len_prefixed(&self.value);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(ObjectAttribute { name: r.text(NAME_BYTES_MAX)?.into(), value: r.lp(ATTRIBUTE_BYTES_MAX)?.to_vec() })
+        Ok(ObjectAttribute {
+            name: r.text(NAME_BYTES_MAX)?.into(),
+            value: r.len_prefixed(ATTRIBUTE_BYTES_MAX)?.to_vec(),
+        })
     }
 }
 
@@ -230,11 +233,11 @@ impl Canonical for (ObjectState, UnixMs) {
 
 impl Canonical for ObjectRecord {
     fn write(&self, w: &mut Writer) {
-        w.u16(FORMAT).lp(self.path.tenant.as_str().as_bytes()).raw(&self.path.id.0);
+        w.u16(FORMAT).len_prefixed(self.path.tenant.as_str().as_bytes()).raw(&self.path.id.0);
         self.spec.write(w);
         w.u8(u8::try_from(self.metadata.names.len()).expect("names are bounded"));
         for name in &self.metadata.names {
-            w.lp(name.as_bytes());
+            w.len_prefixed(name.as_bytes());
         }
         w.list(&self.metadata.attributes).u64(self.created.0).u64(self.updated.0).list(&self.history);
     }

@@ -52,7 +52,7 @@ pub enum Table {
     /// The outcome of a caller's request, by caller and request id.
     Request = 132,
     /// Audit records that travelled in a transaction, by id.
-    Page = 133,
+    AuditRecord = 133,
     /// Join tickets that are not used yet, by digest of their secret.
     Ticket = 134,
     /// Requests that wait for approvals, or were executed with them, by number.
@@ -83,19 +83,19 @@ impl Table {
         Table::WrappingKeys,
         Table::Grant,
         Table::Request,
-        Table::Page,
+        Table::AuditRecord,
         Table::Ticket,
         Table::PendingApproval,
         Table::RestorableObject,
     ];
 
     /// True if tags and values of this table are secret.
-    pub fn sealed(self) -> bool {
+    pub fn is_sealed(self) -> bool {
         self as u8 >= 128
     }
 
     /// True if the table belongs to one region. All others, the lineage records, are the same in every region.
-    pub fn regional(self) -> bool {
+    pub fn is_regional(self) -> bool {
         let shares =
             matches!(self, Table::Slot | Table::Custodians | Table::Resharing | Table::Proven | Table::Transcript);
         // The custodians of a region approve calls, and replace lost security keys.
@@ -127,24 +127,24 @@ impl RecordKey {
     pub const BYTES: usize = 49;
 
     /// The only record of a table that has just one.
-    pub fn only(table: Table) -> Self {
-        RecordKey::numbered(table, 0)
+    pub fn singleton(table: Table) -> Self {
+        RecordKey::from_number(table, 0)
     }
 
     /// An empty record that each destruction of key material writes. Its version tells sealed nodes, too, to clean their disks.
     pub fn last_destruction() -> Self {
-        RecordKey::only(Table::Material)
+        RecordKey::singleton(Table::Material)
     }
 
     /// A record that is identified by a number.
-    pub fn numbered(table: Table, number: u64) -> Self {
+    pub fn from_number(table: Table, number: u64) -> Self {
         let mut tag = [0; 32];
         tag[24..].copy_from_slice(&number.to_be_bytes());
         RecordKey { table, tenant: TenantTag::default(), tag }
     }
 
     /// A record without tenant that is identified by a hash.
-    pub fn hashed(table: Table, tag: [u8; 32]) -> Self {
+    pub fn from_hash(table: Table, tag: [u8; 32]) -> Self {
         RecordKey { table, tenant: TenantTag::default(), tag }
     }
 
@@ -210,12 +210,12 @@ pub type Version = u64;
 
 /// All revisions of this generation are higher than this. No earlier generation can have reached them, not even in
 /// transactions that were lost when this one began. So a client that has seen a lost revision does not wait for it.
-pub fn numbers_begin_above(generation: u64) -> Version {
-    generation.saturating_sub(1).min(GENERATIONS_APART) * GENERATION_NUMBERS
+pub fn generation_base_revision(generation: u64) -> Version {
+    generation.saturating_sub(1).min(GENERATIONS_APART) * REVISIONS_PER_GENERATION
 }
 
 /// Transactions that one generation can have, at most.
-const GENERATION_NUMBERS: u64 = 1 << 40;
+const REVISIONS_PER_GENERATION: u64 = 1 << 40;
 /// Generations that get a range of revisions of their own: more than operators will ever begin.
 const GENERATIONS_APART: u64 = 1 << 21;
 
@@ -229,17 +229,22 @@ pub struct Record {
 
 /// A linearizable or pinned view of the records, for `decide`. Reads do not block: the ledger keeps the records in memory or on
 /// its own disk.
-pub trait View {
+pub trait RecordView {
     /// None if there is no record, or only a tombstone.
     fn record(&self, key: &RecordKey) -> Option<Record>;
     /// The version of the record or of its tombstone; 0 if there is neither.
     fn version(&self, key: &RecordKey) -> Version;
     /// The version of a collection; 0 before its first record.
-    fn members_version(&self, collection: &Collection) -> Version;
+    fn collection_version(&self, collection: &Collection) -> Version;
     /// Up to `limit` records of a collection in the order of their tags, starting after `after`.
-    fn members(&self, collection: &Collection, after: Option<[u8; 32]>, limit: usize) -> Vec<(RecordKey, Record)>;
+    fn scan_collection(
+        &self,
+        collection: &Collection,
+        after: Option<[u8; 32]>,
+        limit: usize,
+    ) -> Vec<(RecordKey, Record)>;
     /// Up to `limit` records of all tables in the order of their keys, starting after `after`.
-    fn all(&self, after: Option<&RecordKey>, limit: usize) -> Vec<(RecordKey, Record)>;
+    fn scan_all(&self, after: Option<&RecordKey>, limit: usize) -> Vec<(RecordKey, Record)>;
 }
 
 #[cfg(test)]
@@ -247,12 +252,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_key_is_read_as_written() {
+    fn record_key_round_trips() {
         for table in Table::ALL {
             let key = RecordKey { table, tenant: TenantTag([3; 16]), tag: [9; 32] };
             assert_eq!(RecordKey::from_bytes(&key.to_bytes()), Ok(key));
         }
-        let mut bytes = RecordKey::only(Table::Key).to_bytes();
+        let mut bytes = RecordKey::singleton(Table::Key).to_bytes();
         bytes[0] = 99;
         assert_eq!(RecordKey::from_bytes(&bytes), Err(Malformed::Unknown));
     }

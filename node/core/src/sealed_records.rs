@@ -5,7 +5,7 @@ use crate::drbg::Drbg;
 use crate::error::InternalError;
 use crate::keyring::Keyring;
 use crate::name::Lineage;
-use crate::record::{Record, RecordKey, Version, View};
+use crate::record::{Record, RecordKey, RecordView, Version};
 use crate::secret::SecretBytes;
 use crate::txn::Put;
 
@@ -22,16 +22,20 @@ impl SealedRecords<'_> {
     ///
     /// # Errors
     /// If the record does not open, or has the wrong format.
-    pub fn read<T: Canonical>(&self, view: &dyn View, key: &RecordKey) -> Result<Option<(T, Version)>, InternalError> {
+    pub fn read<T: Canonical>(
+        &self,
+        view: &dyn RecordView,
+        key: &RecordKey,
+    ) -> Result<Option<(T, Version)>, InternalError> {
         let Some(record) = view.record(key) else { return Ok(None) };
-        Ok(Some((self.value(key, &record)?, record.version)))
+        Ok(Some((self.decode(key, &record)?, record.version)))
     }
 
     /// The value of a sealed record that was read before.
     ///
     /// # Errors
     /// As for [`SealedRecords::read`].
-    pub fn value<T: Canonical>(&self, key: &RecordKey, record: &Record) -> Result<T, InternalError> {
+    pub fn decode<T: Canonical>(&self, key: &RecordKey, record: &Record) -> Result<T, InternalError> {
         let plaintext = self.open(key, record)?;
         T::from_bytes(plaintext.expose()).map_err(|_| InternalError("a sealed record is not of its table's format"))
     }
@@ -48,8 +52,8 @@ impl SealedRecords<'_> {
     }
 
     /// A put that replaces version `replaces` of a sealed record.
-    pub fn put(&self, key: RecordKey, replaces: Version, plaintext: &[u8], drbg: &mut Drbg) -> Put {
-        assert!(key.table.sealed(), "only sealed tables are sealed");
+    pub fn seal_put(&self, key: RecordKey, replaces: Version, plaintext: &[u8], drbg: &mut Drbg) -> Put {
+        assert!(key.table.is_sealed(), "only sealed tables are sealed");
         Put { key, value: self.keyring.seal_record(&self.lineage, &key, replaces, plaintext, drbg.fresh()) }
     }
 }
@@ -58,7 +62,7 @@ impl SealedRecords<'_> {
 ///
 /// # Errors
 /// If the record has the wrong format.
-pub fn read_open<T: Canonical>(view: &dyn View, key: &RecordKey) -> Result<Option<(T, Version)>, InternalError> {
+pub fn read_clear<T: Canonical>(view: &dyn RecordView, key: &RecordKey) -> Result<Option<(T, Version)>, InternalError> {
     let Some(record) = view.record(key) else { return Ok(None) };
     let value =
         T::from_bytes(&record.value).map_err(|_| InternalError("an open record is not of its table's format"))?;

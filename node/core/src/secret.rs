@@ -24,13 +24,13 @@ pub type Secret32 = Secret<32>;
 
 impl<const N: usize> Secret<N> {
     /// Takes the bytes out of a container that is wiped.
-    pub fn take(bytes: Zeroizing<[u8; N]>) -> Self {
+    pub fn from_zeroizing(bytes: Zeroizing<[u8; N]>) -> Self {
         Secret(Box::new(*bytes))
     }
 
     /// Makes a secret of freshly drawn bytes.
-    pub fn of(draw: Fresh<N>) -> Self {
-        Secret(Box::new(draw.spend()))
+    pub fn from_fresh(draw: Fresh<N>) -> Self {
+        Secret(Box::new(draw.into_bytes()))
     }
 
     /// Copies a secret from a slice of exactly `N` bytes. None for any other length. The slice's owner must still wipe it.
@@ -54,7 +54,7 @@ pub struct SecretBytes(Vec<u8>);
 
 impl SecretBytes {
     /// Takes the buffer over. It must not have grown since the secret was written to it, because that leaves a copy behind.
-    pub fn take(bytes: Vec<u8>) -> Self {
+    pub fn from_vec(bytes: Vec<u8>) -> Self {
         SecretBytes(bytes)
     }
 

@@ -14,7 +14,7 @@ use crate::time::UnixMs;
 
 /// The maximum number of security keys in a cluster, and per administrator.
 pub const SECURITY_KEYS_MAX: usize = 256;
-pub const SECURITY_KEYS_OF_ONE_MAX: usize = 8;
+pub const SECURITY_KEYS_PER_HOLDER_MAX: usize = 8;
 /// Largest difference between the time in a statement and the node's, in milliseconds.
 pub const CONFIRMATION_MS_MAX: u64 = 5 * 60 * 1_000;
 
@@ -30,11 +30,11 @@ pub struct SecurityKeys {
 }
 
 impl SecurityKeys {
-    pub fn key() -> RecordKey {
-        RecordKey::only(Table::SecurityKeys)
+    pub fn record_key() -> RecordKey {
+        RecordKey::singleton(Table::SecurityKeys)
     }
 
-    pub fn of<'a>(&'a self, holder: &'a Identity) -> impl Iterator<Item = &'a SshPublicKey> {
+    pub fn keys_of_holder<'a>(&'a self, holder: &'a Identity) -> impl Iterator<Item = &'a SshPublicKey> {
         self.keys.iter().filter(move |key| key.holder == *holder).map(|key| &key.public)
     }
 }
@@ -86,7 +86,7 @@ pub struct Confirmation {
 impl Confirmation {
     /// The text that the caller must have signed. Clients write it themselves: they sign nothing that a node dictates.
     pub fn statement(&self, lineage: &Lineage, generation: u64, caller: &Identity, operation: Operation) -> String {
-        let (rpc, request, time) = (operation.rpc(), self.request, self.time.0);
+        let (rpc, request, time) = (operation.rpc_path(), self.request, self.time.0);
         format!(
             "claviger/v1/confirmation\nlineage {lineage}\ngeneration {generation}\ncaller {caller}\ncall {rpc}\nrequest {request}\n\
              time {time}\n"

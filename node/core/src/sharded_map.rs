@@ -23,20 +23,20 @@ impl<K, V> Default for ShardedMap<K, V> {
 
 impl<K: Hash + Eq, V> ShardedMap<K, V> {
     pub fn get(&self, key: &K) -> Option<&V> {
-        self.shards[self.shard(key)].get(key)
+        self.shards[self.shard_index(key)].get(key)
     }
 
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let shard = self.shard(&key);
+        let shard = self.shard_index(&key);
         self.shards[shard].insert(key, value)
     }
 
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let shard = self.shard(key);
+        let shard = self.shard_index(key);
         self.shards[shard].remove(key)
     }
 
-    fn shard(&self, key: &K) -> usize {
+    fn shard_index(&self, key: &K) -> usize {
         self.hasher.hash_one(key) as usize % SHARDS
     }
 }

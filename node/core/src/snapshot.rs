@@ -20,7 +20,7 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 pub const CHUNK_BYTES_MAX: usize = BATCH_BYTES_MAX + 4_096;
 pub const CHUNKS_MAX: u64 = 1 << 20;
 /// Keys and values of one snapshot together, in bytes.
-pub const IMAGE_BYTES_MAX: u64 = 64 << 30;
+pub const SNAPSHOT_BYTES_MAX: u64 = 64 << 30;
 /// Longest header, in bytes: for the maximum number of members, in joint consensus.
 pub const HEADER_BYTES_MAX: usize = 4_096;
 /// The first bytes of a snapshot file.
@@ -35,7 +35,7 @@ const END: u8 = 2;
 
 /// A position in Raft's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogPlace {
+pub struct SnapshotLogId {
     /// The term of the leader that created the entry.
     pub term: u64,
     /// The leader that created the entry.
@@ -43,20 +43,20 @@ pub struct LogPlace {
     pub index: u64,
 }
 
-impl Canonical for LogPlace {
+impl Canonical for SnapshotLogId {
     fn write(&self, w: &mut Writer) {
         w.u64(self.term).u64(self.leader).u64(self.index);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(LogPlace { term: r.u64()?, leader: r.u64()?, index: r.u64()? })
+        Ok(SnapshotLogId { term: r.u64()?, leader: r.u64()?, index: r.u64()? })
     }
 }
 
 /// Node ids, in ascending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ids(pub Vec<u64>);
+pub struct SortedNodeIds(pub Vec<u64>);
 
-impl Canonical for Ids {
+impl Canonical for SortedNodeIds {
     fn write(&self, w: &mut Writer) {
         w.u32(u32::try_from(self.0.len()).unwrap_or(u32::MAX));
         self.0.iter().for_each(|id| _ = w.u64(*id));
@@ -67,28 +67,28 @@ impl Canonical for Ids {
             return Err(Malformed::Oversize);
         }
         let ids = (0..count).map(|_| r.u64()).collect::<Result<Vec<_>, _>>()?;
-        if ids.windows(2).all(|two| two[0] < two[1]) { Ok(Ids(ids)) } else { Err(Malformed::Unknown) }
+        if ids.windows(2).all(|two| two[0] < two[1]) { Ok(SortedNodeIds(ids)) } else { Err(Malformed::Unknown) }
     }
 }
 
 /// Raft's membership, and its position in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Members {
+pub struct SnapshotMembership {
     /// None before the first membership.
-    pub place: Option<LogPlace>,
+    pub log_id: Option<SnapshotLogId>,
     /// The voters of each configuration: two during joint consensus.
-    pub voters: Vec<Ids>,
+    pub voters: Vec<SortedNodeIds>,
     /// Voters and learners.
-    pub nodes: Ids,
+    pub nodes: SortedNodeIds,
 }
 
-impl Canonical for Members {
+impl Canonical for SnapshotMembership {
     fn write(&self, w: &mut Writer) {
-        w.option(self.place.as_ref()).list(&self.voters);
+        w.option(self.log_id.as_ref()).list(&self.voters);
         self.nodes.write(w);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Members { place: r.option()?, voters: r.list(2)?, nodes: Ids::read(r)? })
+        Ok(SnapshotMembership { log_id: r.option()?, voters: r.list(2)?, nodes: SortedNodeIds::read(r)? })
     }
 }
 
@@ -99,11 +99,11 @@ pub struct SnapshotHeader {
     /// From the newest config of the chain.
     pub generation: u64,
     /// The last log entry that was applied.
-    pub last: LogPlace,
+    pub last: SnapshotLogId,
     /// Raft's membership at that entry.
-    pub members: Members,
+    pub members: SnapshotMembership,
     /// Transactions accepted.
-    pub sequence: u64,
+    pub revision: u64,
     /// Transactions applied.
     pub txn_count: u64,
     /// Cluster time.
@@ -116,7 +116,7 @@ pub struct SnapshotHeader {
 
 impl SnapshotHeader {
     /// The id of a snapshot: SHA-256 of its header. The hash chain over its parts begins with it.
-    pub fn image(&self) -> Digest {
+    pub fn snapshot_id(&self) -> Digest {
         crypto::sha256(&[&self.to_bytes()])
     }
 }
@@ -126,7 +126,7 @@ impl Canonical for SnapshotHeader {
         w.raw(MAGIC).u16(FORMAT).raw(&self.lineage.0).u64(self.generation);
         self.last.write(w);
         self.members.write(w);
-        w.u64(self.sequence).u64(self.txn_count).u64(self.time.0).raw(&self.shared.0).raw(&self.local.0);
+        w.u64(self.revision).u64(self.txn_count).u64(self.time.0).raw(&self.shared.0).raw(&self.local.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.array()? != *MAGIC || r.u16()? != FORMAT {
@@ -135,9 +135,9 @@ impl Canonical for SnapshotHeader {
         Ok(SnapshotHeader {
             lineage: Lineage::read(r)?,
             generation: r.u64()?,
-            last: LogPlace::read(r)?,
-            members: Members::read(r)?,
-            sequence: r.u64()?,
+            last: SnapshotLogId::read(r)?,
+            members: SnapshotMembership::read(r)?,
+            revision: r.u64()?,
             txn_count: r.u64()?,
             time: UnixMs(r.u64()?),
             shared: Digest::read(r)?,
@@ -149,37 +149,41 @@ impl Canonical for SnapshotHeader {
 /// The table of a pair, in the order in which a snapshot has them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum ImageTable {
+pub enum SnapshotTable {
     Records = 1,
     /// What the state machine keeps besides the records.
     Machine = 2,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ImagePair {
-    pub table: ImageTable,
+pub struct SnapshotPair {
+    pub table: SnapshotTable,
     pub key: Vec<u8>,
     pub value: Vec<u8>,
 }
 
-impl ImagePair {
+impl SnapshotPair {
     /// The pairs of a snapshot are sorted by this.
-    pub fn place(&self) -> (ImageTable, &[u8]) {
+    pub fn sort_key(&self) -> (SnapshotTable, &[u8]) {
         (self.table, &self.key)
     }
 }
 
-impl Canonical for ImagePair {
+impl Canonical for SnapshotPair {
     fn write(&self, w: &mut Writer) {
-        w.u8(self.table as u8).lp(&self.key).lp(&self.value);
+        w.u8(self.table as u8).len_prefixed(&self.key).len_prefixed(&self.value);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let table = match r.u8()? {
-            1 => ImageTable::Records,
-            2 => ImageTable::Machine,
+            1 => SnapshotTable::Records,
+            2 => SnapshotTable::Machine,
             _ => return Err(Malformed::Unknown),
         };
-        Ok(ImagePair { table, key: r.lp(KEY_BYTES_MAX)?.to_vec(), value: r.lp(BATCH_BYTES_MAX)?.to_vec() })
+        Ok(SnapshotPair {
+            table,
+            key: r.len_prefixed(KEY_BYTES_MAX)?.to_vec(),
+            value: r.len_prefixed(BATCH_BYTES_MAX)?.to_vec(),
+        })
     }
 }
 
@@ -188,7 +192,7 @@ impl Canonical for ImagePair {
 pub struct SnapshotChunk {
     /// From 0, without gaps.
     pub number: u64,
-    pub pairs: Vec<ImagePair>,
+    pub pairs: Vec<SnapshotPair>,
 }
 
 /// The end of a snapshot, with its totals.
@@ -202,27 +206,27 @@ pub struct SnapshotEnd {
 
 /// What follows the header: chunks, then one end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum SnapshotPart {
     Chunk(SnapshotChunk),
     End(SnapshotEnd),
 }
 
-impl Canonical for Part {
+impl Canonical for SnapshotPart {
     fn write(&self, w: &mut Writer) {
         match self {
-            Part::Chunk(chunk) => w.u8(CHUNK).u64(chunk.number).list(&chunk.pairs),
-            Part::End(end) => w.u8(END).u64(end.chunks).u64(end.pairs).u64(end.bytes),
+            SnapshotPart::Chunk(chunk) => w.u8(CHUNK).u64(chunk.number).list(&chunk.pairs),
+            SnapshotPart::End(end) => w.u8(END).u64(end.chunks).u64(end.pairs).u64(end.bytes),
         };
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         match r.u8()? {
             CHUNK => {
-                let (number, pairs) = (r.u64()?, r.list::<ImagePair>(PAIRS_MAX)?);
-                let rising = pairs.windows(2).all(|two| two[0].place() < two[1].place());
+                let (number, pairs) = (r.u64()?, r.list::<SnapshotPair>(PAIRS_MAX)?);
+                let rising = pairs.windows(2).all(|two| two[0].sort_key() < two[1].sort_key());
                 let sound = rising && !pairs.is_empty() && number < CHUNKS_MAX;
-                if sound { Ok(Part::Chunk(SnapshotChunk { number, pairs })) } else { Err(Malformed::Unknown) }
+                if sound { Ok(SnapshotPart::Chunk(SnapshotChunk { number, pairs })) } else { Err(Malformed::Unknown) }
             }
-            END => Ok(Part::End(SnapshotEnd { chunks: r.u64()?, pairs: r.u64()?, bytes: r.u64()? })),
+            END => Ok(SnapshotPart::End(SnapshotEnd { chunks: r.u64()?, pairs: r.u64()?, bytes: r.u64()? })),
             _ => Err(Malformed::Unknown),
         }
     }
@@ -230,7 +234,7 @@ impl Canonical for Part {
 
 /// The progress of a snapshot: totals, and a hash chain over the header and all parts so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct SnapshotProgress {
     /// Chunks so far, which is also the number of the next one.
     pub chunks: u64,
     /// Pairs so far.
@@ -240,12 +244,12 @@ pub struct Progress {
     /// The newest hash of the chain: `d' = SHA-256(d, part)`, starting with SHA-256(header).
     pub digest: Digest,
     /// Table and key of the last pair.
-    pub last: Option<(ImageTable, Vec<u8>)>,
+    pub last: Option<(SnapshotTable, Vec<u8>)>,
 }
 
 /// Why a part is rejected as the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotNext {
+pub enum SnapshotPartError {
     Malformed,
     /// Not the next chunk, or the end comes too early or too late.
     OutOfOrder,
@@ -255,20 +259,20 @@ pub enum NotNext {
     TooLong,
 }
 
-impl From<Malformed> for NotNext {
+impl From<Malformed> for SnapshotPartError {
     fn from(_: Malformed) -> Self {
-        NotNext::Malformed
+        SnapshotPartError::Malformed
     }
 }
 
-impl Progress {
+impl SnapshotProgress {
     /// The progress before the first part.
-    pub fn begin(image: Digest) -> Progress {
-        Progress { chunks: 0, pairs: 0, bytes: 0, digest: image, last: None }
+    pub fn new(snapshot_id: Digest) -> SnapshotProgress {
+        SnapshotProgress { chunks: 0, pairs: 0, bytes: 0, digest: snapshot_id, last: None }
     }
 
     /// The hash after this part, which must be in canonical form.
-    pub fn link(&self, part: &[u8]) -> Digest {
+    pub fn next_digest(&self, part: &[u8]) -> Digest {
         crypto::sha256(&[&self.digest.0, part])
     }
 
@@ -276,25 +280,25 @@ impl Progress {
     ///
     /// # Errors
     /// If the part does not follow. Nothing is counted then.
-    pub fn take(&mut self, part: &[u8], digest: &Digest) -> Result<Part, NotNext> {
+    pub fn accept_part(&mut self, part: &[u8], digest: &Digest) -> Result<SnapshotPart, SnapshotPartError> {
         if part.len() > CHUNK_BYTES_MAX {
-            return Err(NotNext::TooLong);
+            return Err(SnapshotPartError::TooLong);
         }
-        let read = Part::from_bytes(part)?;
-        if self.link(part) != *digest {
-            return Err(NotNext::OtherDigest);
+        let read = SnapshotPart::from_bytes(part)?;
+        if self.next_digest(part) != *digest {
+            return Err(SnapshotPartError::OtherDigest);
         }
         match &read {
-            Part::Chunk(chunk) => self.count(chunk)?,
-            Part::End(end) if *end == self.end() => (),
-            Part::End(_) => return Err(NotNext::OutOfOrder),
+            SnapshotPart::Chunk(chunk) => self.count_chunk(chunk)?,
+            SnapshotPart::End(end) if *end == self.totals() => (),
+            SnapshotPart::End(_) => return Err(SnapshotPartError::OutOfOrder),
         }
         self.digest = *digest;
         Ok(read)
     }
 
     /// The end of a snapshot that has no more chunks.
-    pub fn end(&self) -> SnapshotEnd {
+    pub fn totals(&self) -> SnapshotEnd {
         SnapshotEnd { chunks: self.chunks, pairs: self.pairs, bytes: self.bytes }
     }
 
@@ -302,31 +306,31 @@ impl Progress {
     ///
     /// # Errors
     /// If the snapshot is over a size limit.
-    pub fn give(&mut self, chunk: SnapshotChunk) -> Result<(Vec<u8>, Digest), NotNext> {
-        self.count(&chunk)?;
-        let part = Part::Chunk(chunk).to_bytes();
-        self.digest = self.link(&part);
+    pub fn encode_chunk(&mut self, chunk: SnapshotChunk) -> Result<(Vec<u8>, Digest), SnapshotPartError> {
+        self.count_chunk(&chunk)?;
+        let part = SnapshotPart::Chunk(chunk).to_bytes();
+        self.digest = self.next_digest(&part);
         Ok((part, self.digest))
     }
 
     /// The end in canonical form, and the hash after it.
-    pub fn close(&self) -> (Vec<u8>, Digest) {
-        let part = Part::End(self.end()).to_bytes();
-        let digest = self.link(&part);
+    pub fn encode_end(&self) -> (Vec<u8>, Digest) {
+        let part = SnapshotPart::End(self.totals()).to_bytes();
+        let digest = self.next_digest(&part);
         (part, digest)
     }
 
-    fn count(&mut self, chunk: &SnapshotChunk) -> Result<(), NotNext> {
+    fn count_chunk(&mut self, chunk: &SnapshotChunk) -> Result<(), SnapshotPartError> {
         let (Some(first), Some(last)) = (chunk.pairs.first(), chunk.pairs.last()) else {
-            return Err(NotNext::Malformed);
+            return Err(SnapshotPartError::Malformed);
         };
-        let follows = self.last.as_ref().is_none_or(|(table, key)| (*table, &key[..]) < first.place());
+        let follows = self.last.as_ref().is_none_or(|(table, key)| (*table, &key[..]) < first.sort_key());
         if chunk.number != self.chunks || !follows {
-            return Err(NotNext::OutOfOrder);
+            return Err(SnapshotPartError::OutOfOrder);
         }
         let bytes = self.bytes + chunk.pairs.iter().map(|p| (p.key.len() + p.value.len()) as u64).sum::<u64>();
-        if bytes > IMAGE_BYTES_MAX || self.chunks + 1 > CHUNKS_MAX {
-            return Err(NotNext::TooLong);
+        if bytes > SNAPSHOT_BYTES_MAX || self.chunks + 1 > CHUNKS_MAX {
+            return Err(SnapshotPartError::TooLong);
         }
         self.last = Some((last.table, last.key.clone()));
         (self.chunks, self.pairs, self.bytes) = (self.chunks + 1, self.pairs + chunk.pairs.len() as u64, bytes);
@@ -335,24 +339,30 @@ impl Progress {
 }
 
 /// A node stores its progress in this form between two chunks.
-impl Canonical for Progress {
+impl Canonical for SnapshotProgress {
     fn write(&self, w: &mut Writer) {
         w.u64(self.chunks).u64(self.pairs).u64(self.bytes).raw(&self.digest.0).bool(self.last.is_some());
         if let Some((table, key)) = &self.last {
-            w.u8(*table as u8).lp(key);
+            w.u8(*table as u8).len_prefixed(key);
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let (chunks, pairs, bytes, digest) = (r.u64()?, r.u64()?, r.u64()?, Digest::read(r)?);
         if !r.bool()? {
-            return Ok(Progress { chunks, pairs, bytes, digest, last: None });
+            return Ok(SnapshotProgress { chunks, pairs, bytes, digest, last: None });
         }
         let table = match r.u8()? {
-            1 => ImageTable::Records,
-            2 => ImageTable::Machine,
+            1 => SnapshotTable::Records,
+            2 => SnapshotTable::Machine,
             _ => return Err(Malformed::Unknown),
         };
-        Ok(Progress { chunks, pairs, bytes, digest, last: Some((table, r.lp(KEY_BYTES_MAX)?.to_vec())) })
+        Ok(SnapshotProgress {
+            chunks,
+            pairs,
+            bytes,
+            digest,
+            last: Some((table, r.len_prefixed(KEY_BYTES_MAX)?.to_vec())),
+        })
     }
 }
 
@@ -360,60 +370,65 @@ impl Canonical for Progress {
 mod tests {
     use super::*;
 
-    fn chunk(number: u64, keys: &[u8]) -> SnapshotChunk {
-        let pair = |key: &u8| ImagePair { table: ImageTable::Records, key: vec![*key], value: vec![*key; 3] };
+    fn test_chunk(number: u64, keys: &[u8]) -> SnapshotChunk {
+        let pair = |key: &u8| SnapshotPair { table: SnapshotTable::Records, key: vec![*key], value: vec![*key; 3] };
         SnapshotChunk { number, pairs: keys.iter().map(pair).collect() }
     }
 
-    fn cut() -> (Progress, Vec<(Vec<u8>, Digest)>) {
-        let mut given = Progress::begin(Digest([7; 32]));
-        let mut parts = vec![given.give(chunk(0, &[1, 2])).unwrap(), given.give(chunk(1, &[3])).unwrap()];
-        parts.push(given.close());
+    fn encode_test_snapshot() -> (SnapshotProgress, Vec<(Vec<u8>, Digest)>) {
+        let mut given = SnapshotProgress::new(Digest([7; 32]));
+        let mut parts =
+            vec![given.encode_chunk(test_chunk(0, &[1, 2])).unwrap(), given.encode_chunk(test_chunk(1, &[3])).unwrap()];
+        parts.push(given.encode_end());
         (given, parts)
     }
 
     #[test]
-    fn takes_what_was_given_and_nothing_out_of_its_order() {
-        let (given, parts) = cut();
-        let mut taken = Progress::begin(Digest([7; 32]));
-        let take = |taken: &mut Progress, n: usize| taken.take(&parts[n].0, &parts[n].1).map(drop);
-        assert_eq!(take(&mut taken, 1), Err(NotNext::OtherDigest), "a chunk was left out");
-        assert_eq!(take(&mut taken, 2), Err(NotNext::OtherDigest), "the end comes too early");
+    fn progress_accepts_parts_only_in_order() {
+        let (given, parts) = encode_test_snapshot();
+        let mut taken = SnapshotProgress::new(Digest([7; 32]));
+        let take = |taken: &mut SnapshotProgress, n: usize| taken.accept_part(&parts[n].0, &parts[n].1).map(drop);
+        assert_eq!(take(&mut taken, 1), Err(SnapshotPartError::OtherDigest), "a chunk was left out");
+        assert_eq!(take(&mut taken, 2), Err(SnapshotPartError::OtherDigest), "the end comes too early");
         assert_eq!(take(&mut taken, 0), Ok(()));
-        assert_eq!(take(&mut taken, 0), Err(NotNext::OtherDigest), "a chunk comes twice");
+        assert_eq!(take(&mut taken, 0), Err(SnapshotPartError::OtherDigest), "a chunk comes twice");
         assert_eq!(take(&mut taken, 1), Ok(()));
         assert_eq!(taken, given);
-        assert_eq!(Progress::from_bytes(&taken.to_bytes()), Ok(taken.clone()), "as it is kept between two chunks");
+        assert_eq!(
+            SnapshotProgress::from_bytes(&taken.to_bytes()),
+            Ok(taken.clone()),
+            "as it is kept between two chunks"
+        );
         assert_eq!(take(&mut taken, 2), Ok(()));
-        let mut other = Progress::begin(Digest([8; 32]));
-        assert_eq!(take(&mut other, 0), Err(NotNext::OtherDigest), "a chunk of another image");
+        let mut other = SnapshotProgress::new(Digest([8; 32]));
+        assert_eq!(take(&mut other, 0), Err(SnapshotPartError::OtherDigest), "a chunk of another image");
     }
 
     #[test]
-    fn numbers_and_order_are_looked_at_though_the_hash_agrees() {
-        let linked = |progress: &Progress, chunk: SnapshotChunk| {
-            let part = Part::Chunk(chunk).to_bytes();
-            let digest = progress.link(&part);
-            progress.clone().take(&part, &digest)
+    fn progress_checks_chunk_number_and_key_order_despite_valid_hash() {
+        let linked = |progress: &SnapshotProgress, chunk: SnapshotChunk| {
+            let part = SnapshotPart::Chunk(chunk).to_bytes();
+            let digest = progress.next_digest(&part);
+            progress.clone().accept_part(&part, &digest)
         };
-        let mut progress = Progress::begin(Digest([7; 32]));
-        progress.give(chunk(0, &[1, 2])).unwrap();
-        assert_eq!(linked(&progress, chunk(2, &[3])), Err(NotNext::OutOfOrder));
-        assert_eq!(linked(&progress, chunk(1, &[2])), Err(NotNext::OutOfOrder), "a key that was there");
-        assert_eq!(linked(&progress, chunk(1, &[4, 3])), Err(NotNext::Malformed), "falling keys");
-        assert_eq!(linked(&progress, chunk(1, &[])), Err(NotNext::Malformed), "an empty chunk");
-        assert!(linked(&progress, chunk(1, &[3])).is_ok());
-        progress.bytes = IMAGE_BYTES_MAX;
-        assert_eq!(linked(&progress, chunk(1, &[3])), Err(NotNext::TooLong));
+        let mut progress = SnapshotProgress::new(Digest([7; 32]));
+        progress.encode_chunk(test_chunk(0, &[1, 2])).unwrap();
+        assert_eq!(linked(&progress, test_chunk(2, &[3])), Err(SnapshotPartError::OutOfOrder));
+        assert_eq!(linked(&progress, test_chunk(1, &[2])), Err(SnapshotPartError::OutOfOrder), "a key that was there");
+        assert_eq!(linked(&progress, test_chunk(1, &[4, 3])), Err(SnapshotPartError::Malformed), "falling keys");
+        assert_eq!(linked(&progress, test_chunk(1, &[])), Err(SnapshotPartError::Malformed), "an empty chunk");
+        assert!(linked(&progress, test_chunk(1, &[3])).is_ok());
+        progress.bytes = SNAPSHOT_BYTES_MAX;
+        assert_eq!(linked(&progress, test_chunk(1, &[3])), Err(SnapshotPartError::TooLong));
     }
 
     #[test]
-    fn a_flipped_bit_anywhere_is_noticed() {
-        let (_, parts) = cut();
+    fn progress_rejects_any_flipped_bit() {
+        let (_, parts) = encode_test_snapshot();
         for bit in 0..parts[0].0.len() * 8 {
             let mut part = parts[0].0.clone();
             part[bit / 8] ^= 1 << (bit % 8);
-            assert!(Progress::begin(Digest([7; 32])).take(&part, &parts[0].1).is_err(), "bit {bit}");
+            assert!(SnapshotProgress::new(Digest([7; 32])).accept_part(&part, &parts[0].1).is_err(), "bit {bit}");
         }
     }
 }

@@ -7,9 +7,9 @@ use crate::lthash::LtHash;
 use crate::name::{Digest, TxnId};
 use crate::record::{Collection, RecordKey, Version};
 use crate::time::UnixMs;
-use crate::txn::{Checkpoint, Outcome};
+use crate::txn::{Checkpoint, TxnOutcome};
 
-/// The key of the [`Sum`], in the table that the state machine keeps besides the records.
+/// The key of the [`StateSummary`], in the table that the state machine keeps besides the records.
 pub const STATE_KEY: &[u8] = b"a";
 const COLLECTION: u8 = b'c';
 const OUTCOME: u8 = b'o';
@@ -20,7 +20,7 @@ const FORMAT: u16 = 1;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppliedState {
     /// Transactions accepted in this lineage.
-    pub sequence: Version,
+    pub revision: Version,
     /// Transactions applied in this region, accepted or refused.
     pub txn_count: u64,
     /// Cluster time.
@@ -29,80 +29,82 @@ pub struct AppliedState {
 
 /// The applied state and its hashes: the value at [`STATE_KEY`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sum {
-    pub place: AppliedState,
+pub struct StateSummary {
+    pub applied: AppliedState,
     /// Hash of the records that are the same in every region.
     pub shared: Digest,
     /// Hash of everything else, including `txn_count` and `time`.
     pub local: Digest,
 }
 
-impl Canonical for Sum {
+impl Canonical for StateSummary {
     fn write(&self, w: &mut Writer) {
-        w.u16(FORMAT).u64(self.place.sequence).u64(self.place.txn_count).u64(self.place.time.0);
+        w.u16(FORMAT).u64(self.applied.revision).u64(self.applied.txn_count).u64(self.applied.time.0);
         w.raw(&self.shared.0).raw(&self.local.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        let place = AppliedState { sequence: r.u64()?, txn_count: r.u64()?, time: UnixMs(r.u64()?) };
-        Ok(Sum { place, shared: Digest::read(r)?, local: Digest::read(r)? })
+        let applied = AppliedState { revision: r.u64()?, txn_count: r.u64()?, time: UnixMs(r.u64()?) };
+        Ok(StateSummary { applied, shared: Digest::read(r)?, local: Digest::read(r)? })
     }
 }
 
 /// A pair of the table that the state machine keeps besides the records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Remembered {
+pub enum MachineEntry {
     /// A collection's version.
     Collection(Collection, Version),
     /// A transaction's `txn_count`, id and outcome.
-    Outcome(u64, TxnId, Outcome),
+    Outcome(u64, TxnId, TxnOutcome),
     /// A deleted record: its key, the version that deleted it, and the `txn_count` of the deletion.
     Tombstone(RecordKey, Version, u64),
-    State(Sum),
+    State(StateSummary),
     /// Not part of the state: the position in Raft's log, or data about this replica.
-    Beside,
+    NotInState,
 }
 
-impl Remembered {
+impl MachineEntry {
     /// Reads a pair by its key.
     ///
     /// # Errors
     /// If the pair does not have the right format.
-    pub fn read(key: &[u8], value: &[u8]) -> Result<Remembered, Malformed> {
+    pub fn read(key: &[u8], value: &[u8]) -> Result<MachineEntry, Malformed> {
         if key == STATE_KEY {
-            return Ok(Remembered::State(Sum::from_bytes(value)?));
+            return Ok(MachineEntry::State(StateSummary::from_bytes(value)?));
         }
         let (mut k, mut v) = (Reader::new(key), Reader::new(value));
         let read = match k.u8()? {
-            COLLECTION => Remembered::Collection(Collection::read(&mut k)?, v.u64()?),
-            OUTCOME => Remembered::Outcome(k.u64()?, TxnId::read(&mut k)?, Outcome::read(&mut v)?),
-            TOMBSTONE => Remembered::Tombstone(RecordKey::read(&mut k)?, v.u64()?, v.u64()?),
-            _ => return Ok(Remembered::Beside),
+            COLLECTION => MachineEntry::Collection(Collection::read(&mut k)?, v.u64()?),
+            OUTCOME => MachineEntry::Outcome(k.u64()?, TxnId::read(&mut k)?, TxnOutcome::read(&mut v)?),
+            TOMBSTONE => MachineEntry::Tombstone(RecordKey::read(&mut k)?, v.u64()?, v.u64()?),
+            _ => return Ok(MachineEntry::NotInState),
         };
-        k.end()?;
-        v.end()?;
+        k.expect_end()?;
+        v.expect_end()?;
         Ok(read)
     }
 
     /// What the pair adds to the hashes, if anything.
-    pub fn element(&self) -> Option<Element<'_>> {
+    pub fn hash_element(&self) -> Option<HashElement<'_>> {
         match self {
-            Remembered::Collection(collection, version) => Some(Element::Collection { collection, version: *version }),
-            Remembered::Outcome(txn_count, id, outcome) => {
-                Some(Element::Outcome { txn_count: *txn_count, id, outcome })
+            MachineEntry::Collection(collection, version) => {
+                Some(HashElement::Collection { collection, version: *version })
             }
-            Remembered::Tombstone(key, version, txn_count) => {
-                Some(Element::Tombstone { key, version: *version, txn_count: *txn_count })
+            MachineEntry::Outcome(txn_count, id, outcome) => {
+                Some(HashElement::Outcome { txn_count: *txn_count, id, outcome })
             }
-            Remembered::State(_) | Remembered::Beside => None,
+            MachineEntry::Tombstone(key, version, txn_count) => {
+                Some(HashElement::Tombstone { key, version: *version, txn_count: *txn_count })
+            }
+            MachineEntry::State(_) | MachineEntry::NotInState => None,
         }
     }
 }
 
 /// True if a pair with this key is part of the state.
-pub fn is_remembered(key: &[u8]) -> bool {
+pub fn is_state_entry_key(key: &[u8]) -> bool {
     let long = |what: usize| key.len() == 1 + what;
     match key.first() {
         Some(&COLLECTION) => long(Collection::BYTES),
@@ -134,7 +136,7 @@ pub fn split_record(stored: &[u8]) -> Result<(Version, &[u8]), Malformed> {
 }
 
 /// One element of the state hashes.
-pub enum Element<'a> {
+pub enum HashElement<'a> {
     /// A record, by the SHA-256 of its value.
     Record {
         key: &'a RecordKey,
@@ -157,28 +159,28 @@ pub enum Element<'a> {
     Outcome {
         txn_count: u64,
         id: &'a TxnId,
-        outcome: &'a Outcome,
+        outcome: &'a TxnOutcome,
     },
 }
 
-impl Element<'_> {
-    fn shared(&self) -> bool {
-        matches!(self, Element::Record { key, .. } if !key.table.regional())
+impl HashElement<'_> {
+    fn is_shared_across_regions(&self) -> bool {
+        matches!(self, HashElement::Record { key, .. } if !key.table.is_regional())
     }
 
     fn to_bytes(&self) -> Vec<u8> {
         let mut w = Writer::default();
         match self {
-            Element::Record { key, version, digest } => {
+            HashElement::Record { key, version, digest } => {
                 w.u8(1).raw(&key.to_array()).u64(*version).raw(&digest.0);
             }
-            Element::Tombstone { key, version, txn_count } => {
+            HashElement::Tombstone { key, version, txn_count } => {
                 w.u8(2).raw(&key.to_array()).u64(*version).u64(*txn_count);
             }
-            Element::Collection { collection, version } => {
+            HashElement::Collection { collection, version } => {
                 w.u8(3).raw(&collection.prefix()).u64(*version);
             }
-            Element::Outcome { txn_count, id, outcome } => {
+            HashElement::Outcome { txn_count, id, outcome } => {
                 w.u8(4).u64(*txn_count).raw(&id.0);
                 outcome.write(&mut w);
             }
@@ -187,36 +189,36 @@ impl Element<'_> {
     }
 }
 
-/// The two state hashes, before they are finished: see [`Sum`].
+/// The two state hashes, before they are finished: see [`StateSummary`].
 #[derive(Clone, Default)]
-pub struct Hashes {
+pub struct StateHashes {
     shared: LtHash,
     local: LtHash,
 }
 
-impl Hashes {
-    pub fn add(&mut self, element: Element<'_>) {
-        self.half(&element).add(&element.to_bytes());
+impl StateHashes {
+    pub fn add(&mut self, element: HashElement<'_>) {
+        self.hash_for(&element).add(&element.to_bytes());
     }
 
-    pub fn remove(&mut self, element: Element<'_>) {
-        self.half(&element).remove(&element.to_bytes());
+    pub fn remove(&mut self, element: HashElement<'_>) {
+        self.hash_for(&element).remove(&element.to_bytes());
     }
 
     /// The checkpoint at log index `index`. Its `local` includes `txn_count` and `time`.
-    pub fn checkpoint(&self, index: u64, place: &AppliedState) -> Checkpoint {
-        let (txn_count, time) = (place.txn_count.to_be_bytes(), place.time.0.to_be_bytes());
+    pub fn checkpoint(&self, index: u64, applied: &AppliedState) -> Checkpoint {
+        let (txn_count, time) = (applied.txn_count.to_be_bytes(), applied.time.0.to_be_bytes());
         let local = crypto::sha256(&[&self.local.digest().0, &txn_count, &time]);
-        Checkpoint { index, sequence: place.sequence, shared: self.shared.digest(), local }
+        Checkpoint { index, revision: applied.revision, shared: self.shared.digest(), local }
     }
 
     /// The applied state together with these hashes.
-    pub fn sum(&self, place: AppliedState) -> Sum {
-        let Checkpoint { shared, local, .. } = self.checkpoint(0, &place);
-        Sum { place, shared, local }
+    pub fn summarize(&self, applied: AppliedState) -> StateSummary {
+        let Checkpoint { shared, local, .. } = self.checkpoint(0, &applied);
+        StateSummary { applied, shared, local }
     }
 
-    fn half(&mut self, element: &Element<'_>) -> &mut LtHash {
-        if element.shared() { &mut self.shared } else { &mut self.local }
+    fn hash_for(&mut self, element: &HashElement<'_>) -> &mut LtHash {
+        if element.is_shared_across_regions() { &mut self.shared } else { &mut self.local }
     }
 }

@@ -4,7 +4,7 @@
 use crate::address::ADDRESS_BYTES_MAX;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::sha256;
-use crate::member_list::PRESENT_MAX;
+use crate::member_list::ACTIVE_MEMBERS_MAX;
 use crate::name::{Digest, Identity, KeyHash, Lineage, NodeId, Segment, VerifyingKey};
 use crate::secret::Secret32;
 use crate::time::UnixMs;
@@ -20,7 +20,7 @@ const SUM_BYTES: usize = 8;
 
 /// A member that a joining node can contact.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seed {
+pub struct SeedNode {
     pub node: NodeId,
     /// Its identity key.
     pub key: VerifyingKey,
@@ -28,18 +28,18 @@ pub struct Seed {
     pub address: String,
 }
 
-impl Canonical for Seed {
+impl Canonical for SeedNode {
     fn write(&self, w: &mut Writer) {
-        w.u64(self.node.0).raw(&self.key.0).lp(self.address.as_bytes());
+        w.u64(self.node.0).raw(&self.key.0).len_prefixed(self.address.as_bytes());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let (node, key) = (NodeId::read(r)?, VerifyingKey::read(r)?);
-        Ok(Seed { node, key, address: r.text(ADDRESS_BYTES_MAX)?.to_owned() })
+        Ok(SeedNode { node, key, address: r.text(ADDRESS_BYTES_MAX)?.to_owned() })
     }
 }
 
 /// A join ticket. Its bearer can join once, with this node number.
-pub struct Ticket {
+pub struct JoinTicket {
     /// The cluster's name.
     pub cluster: Segment,
     /// The region's name.
@@ -51,25 +51,25 @@ pub struct Ticket {
     /// End of its lifetime, by cluster time.
     pub expires: UnixMs,
     /// Members to contact, in the order of their numbers.
-    pub seeds: Vec<Seed>,
+    pub seeds: Vec<SeedNode>,
     /// Unique to this ticket. The joining node must show it.
     pub secret: Secret32,
 }
 
-impl Ticket {
+impl JoinTicket {
     /// The ledger finds the ticket by this.
     pub fn digest(&self) -> Digest {
         ticket_digest(&self.secret)
     }
 
     /// The secret. Show it only to a verified member.
-    pub fn to_show(&self) -> Vec<u8> {
+    pub fn secret_bytes(&self) -> Vec<u8> {
         self.secret.expose().to_vec()
     }
 
     /// The text form: a prefix, then hexadecimal of the canonical bytes and of the first eight bytes of their SHA-256.
     pub fn to_text(&self) -> String {
-        let bytes = self.bytes();
+        let bytes = self.to_bytes();
         let sum = sha256(&[&bytes]);
         [PREFIX, &hex::encode(&bytes), &hex::encode(&sum.0[..SUM_BYTES])].concat()
     }
@@ -78,7 +78,7 @@ impl Ticket {
     ///
     /// # Errors
     /// If the text is truncated, changed, or not a ticket.
-    pub fn from_text(text: &str) -> Result<Ticket, Malformed> {
+    pub fn from_text(text: &str) -> Result<JoinTicket, Malformed> {
         let text = text.trim();
         if text.len() > TICKET_BYTES_MAX {
             return Err(Malformed::Oversize);
@@ -92,10 +92,10 @@ impl Ticket {
         if sha256(&[bytes]).0[..SUM_BYTES] != *sum {
             return Err(Malformed::Unknown);
         }
-        Ticket::read(bytes)
+        JoinTicket::from_bytes(bytes)
     }
 
-    fn bytes(&self) -> Vec<u8> {
+    fn to_bytes(&self) -> Vec<u8> {
         let mut w = Writer::default();
         w.u16(FORMAT);
         self.cluster.write(&mut w);
@@ -104,21 +104,21 @@ impl Ticket {
         w.into_bytes()
     }
 
-    fn read(bytes: &[u8]) -> Result<Ticket, Malformed> {
+    fn from_bytes(bytes: &[u8]) -> Result<JoinTicket, Malformed> {
         let mut r = Reader::new(bytes);
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        let ticket = Ticket {
+        let ticket = JoinTicket {
             cluster: Segment::read(&mut r)?,
             region: Segment::read(&mut r)?,
             lineage: Lineage::read(&mut r)?,
             node: NodeId::read(&mut r)?,
             expires: UnixMs(r.u64()?),
-            seeds: r.list(PRESENT_MAX)?,
+            seeds: r.list(ACTIVE_MEMBERS_MAX)?,
             secret: Secret32::copy_from(r.raw(32)?).ok_or(Malformed::Short)?,
         };
-        r.end()?;
+        r.expect_end()?;
         if ticket.seeds.is_sorted_by(|a, b| a.node < b.node) { Ok(ticket) } else { Err(Malformed::Unknown) }
     }
 }
@@ -136,7 +136,7 @@ pub struct TicketRecord {
     /// End of its lifetime, by cluster time.
     pub expires: UnixMs,
     /// The caller that requested the ticket.
-    pub by: Identity,
+    pub issued_by: Identity,
     /// The certificate key that the request was made with.
     pub key_hash: KeyHash,
 }
@@ -144,15 +144,15 @@ pub struct TicketRecord {
 impl Canonical for TicketRecord {
     fn write(&self, w: &mut Writer) {
         w.u16(FORMAT).u64(self.node.0).u64(self.expires.0);
-        self.by.write(w);
+        self.issued_by.write(w);
         w.raw(&self.key_hash.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        let (node, expires, by) = (NodeId::read(r)?, UnixMs(r.u64()?), Identity::read(r)?);
-        Ok(TicketRecord { node, expires, by, key_hash: KeyHash(r.array()?) })
+        let (node, expires, issued_by) = (NodeId::read(r)?, UnixMs(r.u64()?), Identity::read(r)?);
+        Ok(TicketRecord { node, expires, issued_by, key_hash: KeyHash(r.array()?) })
     }
 }
 
@@ -161,22 +161,23 @@ mod tests {
     use super::*;
     use crate::drbg::Fresh;
 
-    fn ticket() -> Ticket {
-        let seed = |n: u64| Seed { node: NodeId(n), key: VerifyingKey([n as u8; 32]), address: format!("n{n}:8444") };
-        Ticket {
+    fn test_ticket() -> JoinTicket {
+        let seed =
+            |n: u64| SeedNode { node: NodeId(n), key: VerifyingKey([n as u8; 32]), address: format!("n{n}:8444") };
+        JoinTicket {
             cluster: "paper".parse().unwrap(),
             region: "north".parse().unwrap(),
             lineage: Lineage([7; 32]),
             node: NodeId(4),
             expires: UnixMs(1_000),
             seeds: vec![seed(1), seed(2)],
-            secret: Secret32::of(Fresh::drawn([9; 32])),
+            secret: Secret32::from_fresh(Fresh::from_entropy([9; 32])),
         }
     }
 
     #[test]
-    fn a_ticket_is_read_as_it_was_written() {
-        let (given, read) = (ticket(), Ticket::from_text(&format!("{}\n", ticket().to_text())).unwrap());
+    fn ticket_round_trips_through_text() {
+        let (given, read) = (test_ticket(), JoinTicket::from_text(&format!("{}\n", test_ticket().to_text())).unwrap());
         assert_eq!((read.cluster.as_str(), read.node, read.lineage), ("paper", NodeId(4), Lineage([7; 32])));
         assert_eq!((&read.seeds, read.expires, read.digest()), (&given.seeds, given.expires, given.digest()));
         assert_eq!(read.to_text(), given.to_text());
@@ -184,14 +185,14 @@ mod tests {
 
     #[test]
     fn refuses_a_ticket_with_any_letter_changed_or_cut() {
-        let text = ticket().to_text();
+        let text = test_ticket().to_text();
         for at in 0..text.len() {
             let other = if &text[at..=at] == "0" { "1" } else { "0" };
             let changed = format!("{}{other}{}", &text[..at], &text[at + 1..]);
-            assert!(Ticket::from_text(&changed).is_err(), "letter {at} changed");
-            assert!(Ticket::from_text(&text[..at]).is_err(), "cut at {at}");
+            assert!(JoinTicket::from_text(&changed).is_err(), "letter {at} changed");
+            assert!(JoinTicket::from_text(&text[..at]).is_err(), "cut at {at}");
         }
-        assert!(Ticket::from_text(&text.to_uppercase()).is_err());
-        assert!(Ticket::from_text(&"0".repeat(TICKET_BYTES_MAX + 1)).is_err());
+        assert!(JoinTicket::from_text(&text.to_uppercase()).is_err());
+        assert!(JoinTicket::from_text(&"0".repeat(TICKET_BYTES_MAX + 1)).is_err());
     }
 }

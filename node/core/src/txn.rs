@@ -11,7 +11,7 @@ pub const PRECONDITIONS_MAX: usize = 1_024;
 /// Puts in one transaction, at most. The same limit applies to deletes.
 pub const WRITES_MAX: usize = 512;
 /// After this many more transactions, a transaction is refused as too old, and its outcome is deleted.
-pub const TURNS_KEPT: u64 = 65_536;
+pub const OUTCOME_RETENTION_TXNS: u64 = 65_536;
 /// Longest batch on the wire and in the log, in bytes.
 pub const BATCH_BYTES_MAX: usize = 3 << 20;
 
@@ -69,10 +69,10 @@ pub struct Put {
 impl Canonical for Put {
     fn write(&self, w: &mut Writer) {
         self.key.write(w);
-        w.lp(&self.value);
+        w.len_prefixed(&self.value);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Put { key: RecordKey::read(r)?, value: r.lp(RECORD_BYTES_MAX)?.to_vec() })
+        Ok(Put { key: RecordKey::read(r)?, value: r.len_prefixed(RECORD_BYTES_MAX)?.to_vec() })
     }
 }
 
@@ -103,7 +103,7 @@ pub struct Checkpoint {
     /// Log index of the last entry applied when the hashes were taken.
     pub index: u64,
     /// Transactions accepted up to there.
-    pub sequence: u64,
+    pub revision: u64,
     /// SHA-256 of the LtHash over the lineage records: equal in every region at equal `revision`.
     pub shared: Digest,
     /// SHA-256 over the LtHash of everything else, `txn_count` and cluster time: equal, like `shared`, in all replicas at equal
@@ -113,10 +113,10 @@ pub struct Checkpoint {
 
 impl Canonical for Checkpoint {
     fn write(&self, w: &mut Writer) {
-        w.u64(self.index).u64(self.sequence).raw(&self.shared.0).raw(&self.local.0);
+        w.u64(self.index).u64(self.revision).raw(&self.shared.0).raw(&self.local.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Checkpoint { index: r.u64()?, sequence: r.u64()?, shared: Digest::read(r)?, local: Digest::read(r)? })
+        Ok(Checkpoint { index: r.u64()?, revision: r.u64()?, shared: Digest::read(r)?, local: Digest::read(r)? })
     }
 }
 
@@ -177,7 +177,7 @@ pub struct Txn {
 impl Txn {
     /// True if every record that is put or deleted has its own `Exact` precondition, and none is written twice. So a write cannot
     /// overwrite a newer version that its author did not see.
-    pub fn relies_on_what_it_writes(&self) -> bool {
+    pub fn has_precondition_for_every_write(&self) -> bool {
         let relied =
             |key: &RecordKey| self.preconditions.iter().any(|r| matches!(r, Precondition::Exact(k, _) if k == key));
         let mut written: Vec<&RecordKey> = self.puts.iter().map(|p| &p.key).chain(&self.deletes).collect();
@@ -212,7 +212,7 @@ impl Canonical for Txn {
 
 /// Transactions that are proposed and signed together.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Batch {
+pub struct TxnBatch {
     pub lineage: Lineage,
     pub generation: u64,
     /// The node that signs.
@@ -223,7 +223,7 @@ pub struct Batch {
     pub txns: Vec<Txn>,
 }
 
-impl Batch {
+impl TxnBatch {
     pub fn signed_bytes(&self) -> Vec<u8> {
         let mut w = Writer::default();
         w.raw(BATCH_DOMAIN);
@@ -232,7 +232,7 @@ impl Batch {
     }
 }
 
-impl Canonical for Batch {
+impl Canonical for TxnBatch {
     fn write(&self, w: &mut Writer) {
         w.u16(FORMAT).raw(&self.lineage.0).u64(self.generation).u64(self.author.0).u32(self.signer);
         w.list(&self.txns);
@@ -241,7 +241,7 @@ impl Canonical for Batch {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        Ok(Batch {
+        Ok(TxnBatch {
             lineage: Lineage::read(r)?,
             generation: r.u64()?,
             author: NodeId::read(r)?,
@@ -254,7 +254,7 @@ impl Canonical for Batch {
 /// A signed batch: the content of one Raft entry. `apply` verifies the signature.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SignedBatch {
-    pub batch: Batch,
+    pub batch: TxnBatch,
     /// Ed25519 by T over [`Batch::signed_bytes`].
     pub signature: Signature,
 }
@@ -265,7 +265,7 @@ impl Canonical for SignedBatch {
         self.signature.write(w);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(SignedBatch { batch: Batch::read(r)?, signature: Signature::read(r)? })
+        Ok(SignedBatch { batch: TxnBatch::read(r)?, signature: Signature::read(r)? })
     }
 }
 
@@ -277,9 +277,9 @@ pub struct TxnKey {
     pub public: VerifyingKey,
 }
 
-/// The result of a transaction. Every replica keeps it for [`TURNS_KEPT`] more transactions.
+/// The result of a transaction. Every replica keeps it for [`OUTCOME_RETENTION_TXNS`] more transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum TxnOutcome {
     /// Applied. Holds its revision, which is also the version of every record that it wrote.
     Accepted(Version),
     Refused(Conflict),
@@ -296,7 +296,7 @@ pub enum Conflict {
     Time(UnixMs),
     /// Signed with a transaction key that has been replaced.
     Superseded,
-    /// Decided too many transactions ago: see [`TURNS_KEPT`].
+    /// Decided too many transactions ago: see [`OUTCOME_RETENTION_TXNS`].
     TooOld,
     /// Cancelled before it was applied.
     Cancelled,
@@ -308,13 +308,13 @@ pub enum Conflict {
     Moving,
 }
 
-impl Canonical for Outcome {
+impl Canonical for TxnOutcome {
     fn write(&self, w: &mut Writer) {
         match self {
-            Outcome::Accepted(version) => {
+            TxnOutcome::Accepted(version) => {
                 w.u8(1).u64(*version);
             }
-            Outcome::Refused(conflict) => {
+            TxnOutcome::Refused(conflict) => {
                 w.u8(2);
                 conflict.write(w);
             }
@@ -322,8 +322,8 @@ impl Canonical for Outcome {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         match r.u8()? {
-            1 => Ok(Outcome::Accepted(r.u64()?)),
-            2 => Ok(Outcome::Refused(Conflict::read(r)?)),
+            1 => Ok(TxnOutcome::Accepted(r.u64()?)),
+            2 => Ok(TxnOutcome::Refused(Conflict::read(r)?)),
             _ => Err(Malformed::Unknown),
         }
     }

@@ -6,7 +6,7 @@ use crate::crypto;
 use crate::name::{DiskId, NodeId};
 
 /// Encoded length, in bytes.
-pub const MARK_BYTES: usize = 108;
+pub const WATERMARK_BYTES: usize = 108;
 
 const FORMAT: u16 = 1;
 const DOMAIN: &[u8] = b"claviger/v1/mark\0";
@@ -21,7 +21,7 @@ pub struct Ballot {
 
 /// A position in Raft's log. Of two logs, the one with the greater last position is newer in Raft's order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub struct WatermarkPosition {
     /// The leader that created the entry, with its term.
     pub leader: Ballot,
     pub index: u64,
@@ -38,7 +38,7 @@ pub struct DurableWatermark {
     /// The last durable vote.
     pub vote: Option<Ballot>,
     /// The last durable log entry, or the last one that a snapshot covered.
-    pub last: Option<Position>,
+    pub last: Option<WatermarkPosition>,
 }
 
 impl DurableWatermark {
@@ -52,7 +52,7 @@ impl DurableWatermark {
         *self == DurableWatermark { number: self.number, ..DurableWatermark::blank(self.disk) }
     }
 
-    fn body(&self) -> Vec<u8> {
+    fn encode_body(&self) -> Vec<u8> {
         let (vote, last) = (self.vote.unwrap_or_default(), self.last.unwrap_or_default());
         let mut w = Writer::default();
         w.u16(FORMAT).raw(&self.disk.0).u64(self.incarnation).u64(self.number);
@@ -64,7 +64,7 @@ impl DurableWatermark {
 
 impl Canonical for DurableWatermark {
     fn write(&self, w: &mut Writer) {
-        let body = self.body();
+        let body = self.encode_body();
         w.raw(&body).raw(&crypto::sha256(&[DOMAIN, &body]).0);
     }
 
@@ -74,21 +74,25 @@ impl Canonical for DurableWatermark {
             return Err(Malformed::Unknown);
         }
         let (disk, incarnation, number) = (DiskId::read(r)?, r.u64()?, r.u64()?);
-        let vote = present(r.bool()?, ballot(r)?)?;
-        let there = r.bool()?;
-        let last = present(there, Position { leader: ballot(r)?, index: r.u64()? })?;
-        let mark = DurableWatermark { disk, incarnation, number, vote, last };
+        let vote = decode_optional(r.bool()?, read_ballot(r)?)?;
+        let is_present = r.bool()?;
+        let last = decode_optional(is_present, WatermarkPosition { leader: read_ballot(r)?, index: r.u64()? })?;
+        let watermark = DurableWatermark { disk, incarnation, number, vote, last };
         let sum = r.array::<32>()?;
-        if sum == crypto::sha256(&[DOMAIN, &mark.body()]).0 { Ok(mark) } else { Err(Malformed::Unknown) }
+        if sum == crypto::sha256(&[DOMAIN, &watermark.encode_body()]).0 {
+            Ok(watermark)
+        } else {
+            Err(Malformed::Unknown)
+        }
     }
 }
 
-fn ballot(r: &mut Reader<'_>) -> Result<Ballot, Malformed> {
+fn read_ballot(r: &mut Reader<'_>) -> Result<Ballot, Malformed> {
     Ok(Ballot { term: r.u64()?, node: NodeId::read(r)? })
 }
 
-fn present<T: Default + PartialEq>(there: bool, value: T) -> Result<Option<T>, Malformed> {
-    match there {
+fn decode_optional<T: Default + PartialEq>(is_present: bool, value: T) -> Result<Option<T>, Malformed> {
+    match is_present {
         true => Ok(Some(value)),
         false if value == T::default() => Ok(None),
         false => Err(Malformed::Unknown),
@@ -99,37 +103,37 @@ fn present<T: Default + PartialEq>(there: bool, value: T) -> Result<Option<T>, M
 mod tests {
     use super::*;
 
-    fn mark() -> DurableWatermark {
+    fn test_watermark() -> DurableWatermark {
         let leader = Ballot { term: 7, node: NodeId(2) };
-        let last = Some(Position { leader, index: 40 });
+        let last = Some(WatermarkPosition { leader, index: 40 });
         DurableWatermark { disk: DiskId([9; 16]), incarnation: 3, number: 11, vote: Some(leader), last }
     }
 
     #[test]
-    fn a_watermark_is_read_as_written_and_always_of_one_length() {
-        for mark in [
-            mark(),
-            DurableWatermark { vote: None, ..mark() },
-            DurableWatermark { last: None, ..mark() },
+    fn watermark_round_trips_with_fixed_length() {
+        for watermark in [
+            test_watermark(),
+            DurableWatermark { vote: None, ..test_watermark() },
+            DurableWatermark { last: None, ..test_watermark() },
             DurableWatermark::blank(DiskId([1; 16])),
         ] {
-            let bytes = mark.to_bytes();
-            assert_eq!((bytes.len(), DurableWatermark::from_bytes(&bytes)), (MARK_BYTES, Ok(mark)));
+            let bytes = watermark.to_bytes();
+            assert_eq!((bytes.len(), DurableWatermark::from_bytes(&bytes)), (WATERMARK_BYTES, Ok(watermark)));
         }
     }
 
     #[test]
     fn refuses_a_watermark_with_any_bit_flipped() {
-        for bit in 0..MARK_BYTES * 8 {
-            let mut bytes = mark().to_bytes();
+        for bit in 0..WATERMARK_BYTES * 8 {
+            let mut bytes = test_watermark().to_bytes();
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(DurableWatermark::from_bytes(&bytes).is_err(), "bit {bit}");
         }
     }
 
     #[test]
-    fn positions_stand_in_the_order_of_raft() {
-        let at = |term, index| Position { leader: Ballot { term, node: NodeId(1) }, index };
+    fn positions_compare_in_raft_log_order() {
+        let at = |term, index| WatermarkPosition { leader: Ballot { term, node: NodeId(1) }, index };
         assert!(at(1, 9) < at(2, 3) && at(2, 3) < at(2, 4) && None < Some(at(0, 0)));
     }
 }

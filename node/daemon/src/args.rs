@@ -7,13 +7,13 @@ use std::{net::SocketAddr, path::PathBuf};
 #[derive(Parser)]
 #[command(name = "clavigerd", version = claviger_version::VERSION_AND_COMMIT)]
 #[command(max_term_width = 110, arg_required_else_help = true)]
-pub struct Cli {
+pub struct DaemonCli {
     #[command(subcommand)]
-    pub verb: Verb,
+    pub verb: DaemonVerb,
 }
 
 #[derive(Subcommand)]
-pub enum Verb {
+pub enum DaemonVerb {
     /// Run a node. SIGTERM and SIGINT stop it; SIGHUP makes it read its certificates again. Exit status 3 means that a
     /// person must act before the node is started again: its log says what to do.
     Run {
@@ -69,16 +69,16 @@ pub enum Verb {
 
 #[cfg(test)]
 mod released {
-    use super::Cli;
+    use super::DaemonCli;
     use clap::CommandFactory;
 
     #[test]
     fn every_released_verb_and_option_is_there() {
-        claviger_compat::command_line::keeps_verbs_and_options(Cli::command());
+        claviger_compat::command_line::keeps_verbs_and_options(DaemonCli::command());
     }
 
     #[test]
     fn no_released_verb_asks_for_more_than_it_did() {
-        claviger_compat::command_line::requires_nothing_new(Cli::command());
+        claviger_compat::command_line::requires_nothing_new(DaemonCli::command());
     }
 }

@@ -10,17 +10,17 @@ pub struct MachineClock;
 
 impl Clock for MachineClock {
     fn now(&self) -> UnixMs {
-        let since = span(clock_gettime(ClockId::Realtime));
+        let since = timespec_to_duration(clock_gettime(ClockId::Realtime));
         UnixMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
-    fn awake_and_asleep(&self) -> Duration {
-        span(clock_gettime(ClockId::Boottime))
+    fn boottime(&self) -> Duration {
+        timespec_to_duration(clock_gettime(ClockId::Boottime))
     }
 }
 
 /// A time before the epoch becomes the epoch.
-fn span(at: Timespec) -> Duration {
+fn timespec_to_duration(at: Timespec) -> Duration {
     let (seconds, nanos) = (u64::try_from(at.tv_sec), u32::try_from(at.tv_nsec));
     Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0))
 }
@@ -30,10 +30,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stopwatch_never_goes_back_and_the_calendar_is_of_this_age() {
-        let mut last = MachineClock.awake_and_asleep();
+    fn boottime_is_monotonic_and_wall_clock_is_recent() {
+        let mut last = MachineClock.boottime();
         for _ in 0..1_000 {
-            let now = MachineClock.awake_and_asleep();
+            let now = MachineClock.boottime();
             assert!(now >= last);
             last = now;
         }

@@ -12,83 +12,83 @@ use std::{
 };
 
 pub struct ConnectionLimit {
-    most: usize,
+    total_max: usize,
     /// The maximum permits for one key, which always gets its first one. None: half of what other keys leave free.
-    most_of_one: Option<usize>,
-    taken: Mutex<Taken>,
+    per_key_max: Option<usize>,
+    taken: Mutex<PermitCounts>,
 }
 
 #[derive(Default)]
-struct Taken {
+struct PermitCounts {
     all: usize,
     /// By the digest of the certificate's key. Only keys with a permit have an entry.
-    of_one: HashMap<Digest, usize>,
+    per_key: HashMap<Digest, usize>,
 }
 
 /// Why a permit was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Full {
+pub enum LimitReached {
     /// The limit for all keys is reached.
-    All,
+    Total,
     /// This key has its share already.
-    OfOne,
+    PerKey,
 }
 
-impl Full {
+impl LimitReached {
     /// The reason, for the log.
-    pub fn told(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Full::All => "limits.connections is reached",
-            Full::OfOne => "this certificate has half of the connections that limits.connections leaves free",
+            LimitReached::Total => "limits.connections is reached",
+            LimitReached::PerKey => "this certificate has half of the connections that limits.connections leaves free",
         }
     }
 }
 
 /// Counts one connection or request until it is dropped.
 pub struct ConnectionPermit {
-    places: Arc<ConnectionLimit>,
+    limit: Arc<ConnectionLimit>,
     key: Digest,
 }
 
 impl ConnectionLimit {
     /// One key gets half of what others leave free.
-    pub fn new(most: usize) -> Arc<ConnectionLimit> {
-        Arc::new(ConnectionLimit { most, most_of_one: None, taken: Mutex::default() })
+    pub fn new(total_max: usize) -> Arc<ConnectionLimit> {
+        Arc::new(ConnectionLimit { total_max, per_key_max: None, taken: Mutex::default() })
     }
 
-    pub fn shared(most: usize, most_of_one: usize) -> Arc<ConnectionLimit> {
-        Arc::new(ConnectionLimit { most, most_of_one: Some(most_of_one), taken: Mutex::default() })
+    pub fn with_per_key_max(total_max: usize, per_key_max: usize) -> Arc<ConnectionLimit> {
+        Arc::new(ConnectionLimit { total_max, per_key_max: Some(per_key_max), taken: Mutex::default() })
     }
 
     /// Takes a permit for the holder of that key.
     ///
     /// # Errors
     /// All permits are taken, or this key has its share.
-    pub fn take(self: &Arc<Self>, key: Digest) -> Result<ConnectionPermit, Full> {
+    pub fn try_acquire(self: &Arc<Self>, key: Digest) -> Result<ConnectionPermit, LimitReached> {
         let mut taken = self.taken.lock();
-        let of_one = taken.of_one.get(&key).copied().unwrap_or(0);
-        let is_let_in = of_one == 0 && self.most_of_one.is_some();
-        if taken.all >= self.most && !is_let_in {
-            return Err(Full::All);
+        let key_count = taken.per_key.get(&key).copied().unwrap_or(0);
+        let is_let_in = key_count == 0 && self.per_key_max.is_some();
+        if taken.all >= self.total_max && !is_let_in {
+            return Err(LimitReached::Total);
         }
-        let left = self.most.saturating_sub(taken.all - of_one);
-        if of_one >= self.most_of_one.unwrap_or(left.div_ceil(2)) {
-            return Err(Full::OfOne);
+        let left = self.total_max.saturating_sub(taken.all - key_count);
+        if key_count >= self.per_key_max.unwrap_or(left.div_ceil(2)) {
+            return Err(LimitReached::PerKey);
         }
         taken.all += 1;
-        taken.of_one.insert(key, of_one + 1);
-        Ok(ConnectionPermit { places: self.clone(), key })
+        taken.per_key.insert(key, key_count + 1);
+        Ok(ConnectionPermit { limit: self.clone(), key })
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut taken = self.places.taken.lock();
+        let mut taken = self.limit.taken.lock();
         taken.all -= 1;
-        if let Entry::Occupied(mut of_one) = taken.of_one.entry(self.key) {
-            *of_one.get_mut() -= 1;
-            if *of_one.get() == 0 {
-                of_one.remove();
+        if let Entry::Occupied(mut key_entry) = taken.per_key.entry(self.key) {
+            *key_entry.get_mut() -= 1;
+            if *key_entry.get() == 0 {
+                key_entry.remove();
             }
         }
     }
@@ -99,37 +99,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_key_leaves_half_of_them_to_others() {
-        let (places, one, other) = (ConnectionLimit::shared(5, 3), Digest([1; 32]), Digest([2; 32]));
-        let mut held: Vec<ConnectionPermit> = (0..3).map(|_| places.take(one).unwrap()).collect();
-        assert_eq!(places.take(one).err(), Some(Full::OfOne));
-        let others: Vec<ConnectionPermit> = (0..2).map(|_| places.take(other).unwrap()).collect();
-        assert_eq!((places.take(one).err(), places.take(other).err()), (Some(Full::All), Some(Full::All)));
-        let third = places.take(Digest([3; 32]));
+    fn per_key_limit_leaves_permits_for_other_keys() {
+        let (limit, one, other) = (ConnectionLimit::with_per_key_max(5, 3), Digest([1; 32]), Digest([2; 32]));
+        let mut held: Vec<ConnectionPermit> = (0..3).map(|_| limit.try_acquire(one).unwrap()).collect();
+        assert_eq!(limit.try_acquire(one).err(), Some(LimitReached::PerKey));
+        let others: Vec<ConnectionPermit> = (0..2).map(|_| limit.try_acquire(other).unwrap()).collect();
+        assert_eq!(
+            (limit.try_acquire(one).err(), limit.try_acquire(other).err()),
+            (Some(LimitReached::Total), Some(LimitReached::Total))
+        );
+        let third = limit.try_acquire(Digest([3; 32]));
         assert!(third.is_ok(), "a key always gets its first permit");
         drop((held.pop(), third));
-        assert!(places.take(one).is_ok(), "a released permit is available again");
+        assert!(limit.try_acquire(one).is_ok(), "a released permit is available again");
         drop((held, others));
-        let taken = places.taken.lock();
-        assert_eq!((taken.all, taken.of_one.len()), (0, 0), "no entry is left");
+        let taken = limit.taken.lock();
+        assert_eq!((taken.all, taken.per_key.len()), (0, 0), "no entry is left");
     }
 
     #[test]
-    fn a_handful_of_keys_leave_room_for_another() {
-        let places = ConnectionLimit::new(256);
+    fn each_flooding_key_gets_half_of_the_remaining_permits() {
+        let limit = ConnectionLimit::new(256);
         let held =
-            |key: u8| (0..).map_while(|_| places.take(Digest([key; 32])).ok()).collect::<Vec<ConnectionPermit>>();
+            |key: u8| (0..).map_while(|_| limit.try_acquire(Digest([key; 32])).ok()).collect::<Vec<ConnectionPermit>>();
         let floods: Vec<Vec<ConnectionPermit>> = (1..=7).map(held).collect();
         assert_eq!(floods.iter().map(Vec::len).collect::<Vec<_>>(), [128, 64, 32, 16, 8, 4, 2]);
-        assert!(places.take(Digest([8; 32])).is_ok());
+        assert!(limit.try_acquire(Digest([8; 32])).is_ok());
     }
 
     #[test]
-    fn a_single_place_is_anybodys() {
-        let places = ConnectionLimit::new(1);
-        let held = places.take(Digest([1; 32])).unwrap();
-        assert_eq!(places.take(Digest([2; 32])).err(), Some(Full::All));
+    fn limit_of_one_admits_any_single_key() {
+        let limit = ConnectionLimit::new(1);
+        let held = limit.try_acquire(Digest([1; 32])).unwrap();
+        assert_eq!(limit.try_acquire(Digest([2; 32])).err(), Some(LimitReached::Total));
         drop(held);
-        assert!(places.take(Digest([2; 32])).is_ok());
+        assert!(limit.try_acquire(Digest([2; 32])).is_ok());
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that the data folder is still at its path. The database does not notice when the folder is deleted: its files
 //! stay open without a name, and everything written to them is lost when the process ends.
 
-use claviger_rocks::Rocks;
+use claviger_rocks::RocksDisk;
 use claviger_server::Node;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{error, fmt};
 
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The data folder was deleted, moved, or covered by a mount while the node ran.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl error::Error for FolderGone {}
 
 /// Checks that a node can start in that folder. The node creates the folder itself, but not its parent: a missing
 /// parent is a typo, or a disk that is not mounted.
-pub fn check(folder: &Path) -> Result<(), String> {
+pub fn check_usable(folder: &Path) -> Result<(), String> {
     let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     match (folder.metadata(), parent.is_dir()) {
         (Ok(found), _) if !found.is_dir() => Err(format!("node.data_dir: {} is not a folder", folder.display())),
@@ -47,21 +47,21 @@ pub fn check(folder: &Path) -> Result<(), String> {
 
 /// Completes when the data folder is gone and the node must end. A node that is the only voter goes on: its open files
 /// hold the only copy of the keys, which can still be saved.
-pub async fn gone(node: &Node, disk: Arc<Rocks>) -> FolderGone {
-    let (mut looks, mut told) = (tokio::time::interval(LOOK_EVERY), false);
+pub async fn wait_until_gone(node: &Node, disk: Arc<RocksDisk>) -> FolderGone {
+    let (mut interval, mut logged) = (tokio::time::interval(CHECK_INTERVAL), false);
     loop {
-        looks.tick().await;
+        interval.tick().await;
         // On a thread of its own: a disk that hangs delays this check, but no other task.
         let looking = disk.clone();
         if tokio::task::spawn_blocking(move || looking.is_in_place()).await.unwrap_or(true) {
             continue;
         }
         let gone = FolderGone { folder: disk.path().to_owned() };
-        if !votes_alone(node) {
+        if !is_only_voter(node) {
             tracing::error!(error = %gone, "the node cannot continue, and ends");
             return gone;
         }
-        if !std::mem::replace(&mut told, true) {
+        if !std::mem::replace(&mut logged, true) {
             tracing::error!(
                 folder = %gone.folder.display(),
                 "the data folder is gone, and this node has the only copy of the keys: do not stop it; save them now with `claviger \
@@ -71,10 +71,10 @@ pub async fn gone(node: &Node, disk: Arc<Rocks>) -> FolderGone {
     }
 }
 
-fn votes_alone(node: &Node) -> bool {
+fn is_only_voter(node: &Node) -> bool {
     let status = node.ledger().status();
     let own = BTreeSet::from([status.node]);
-    !status.votes.is_empty() && status.votes.iter().all(|voters| *voters == own)
+    !status.voter_sets.is_empty() && status.voter_sets.iter().all(|voters| *voters == own)
 }
 
 #[cfg(test)]
@@ -82,9 +82,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_a_folder_that_cannot_be_made() {
+    fn refuses_a_folder_that_cannot_be_created() {
         let home = tempfile::tempdir().unwrap();
-        let at = |name: &str| check(&home.path().join(name));
+        let at = |name: &str| check_usable(&home.path().join(name));
         std::fs::write(home.path().join("file"), "").unwrap();
         std::fs::create_dir(home.path().join("there")).unwrap();
         assert_eq!((at("new"), at("there")), (Ok(()), Ok(())));

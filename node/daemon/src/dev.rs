@@ -1,13 +1,16 @@
 //! The development node: creates its folder with authorities, certificates and a slot key.
 
 use crate::{
-    config::{Config, Limits, Listen, Log, LogFormat, Node, Protocols, Raft, TlsFiles, Unseal},
+    config::{
+        DaemonConfig, LimitsSection, ListenSection, LogFormat, LogSection, NodeSection, Protocols, RaftSection,
+        TlsFiles, UnsealSection,
+    },
     entropy::MachineEntropy,
 };
 use claviger_core::{
     error::{Error, InvalidRequest},
     name::{Identity, NodeId, Segment},
-    policy::{GrantRecord, KeyGrant, Use, UseSet},
+    policy::{GrantRecord, GrantUse, KeyGrant, UseSet},
 };
 use claviger_env::entropy::Entropy;
 use claviger_server::InitRequest;
@@ -37,47 +40,50 @@ const ME: &str = "spiffe://dev.claviger/claviger/operator/me";
 const APP: &str = "spiffe://dev.claviger/claviger/service/app";
 const NODE: &str = "spiffe://dev.claviger/claviger/node/1";
 /// Names under which callers on this machine reach the node.
-const HERE: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+const LOCAL_HOST_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-type Oops = Box<dyn std::error::Error>;
+type BoxError = Box<dyn std::error::Error>;
 
 /// A development node's folder and configuration.
-pub struct Home {
-    pub config: Config,
+pub struct DevFolder {
+    pub config: DaemonConfig,
     pub short_periods: bool,
     folder: PathBuf,
 }
 
-impl Home {
+impl DevFolder {
     /// Takes a new folder, an empty one, or one that an earlier development node has made.
     ///
     /// # Errors
     /// The folder holds something else, which is left as it is, or `listen` is not a loopback address.
-    pub fn take(folder: &Path, listen: SocketAddr) -> Result<Home, Oops> {
+    pub fn open_or_create(folder: &Path, listen: SocketAddr) -> Result<DevFolder, BoxError> {
         if !listen.ip().is_loopback() {
             return Err("a development node listens on a loopback address only".into());
         }
-        claim(folder)?;
+        claim_folder(folder)?;
         let folder = folder.canonicalize()?;
         if !folder.join("tls").exists() {
-            furnish(&folder)?;
+            create_keys_and_certificates(&folder)?;
         }
-        Ok(Home { config: config(&folder, listen)?, short_periods: false, folder })
+        Ok(DevFolder { config: dev_config(&folder, listen)?, short_periods: false, folder })
     }
 
     /// One administrator, who creates keys, and one program, which may use every key of the tenant `default`. No
     /// identity has both roles, not even here.
     pub fn init_request(&self) -> InitRequest {
         let tenant = TENANT.parse().expect("a constant name");
-        let all =
-            KeyGrant { tenant, key: None, uses: UseSet::of(&[Use::Encrypt, Use::Decrypt, Use::Sign, Use::Verify]) };
-        let grants = vec![GrantRecord { identity: identity(APP), grants: vec![all] }];
-        let (administrators, custodians) = (vec![identity(ME)], Vec::new());
-        InitRequest { threshold: 0, custodians, administrators, grants, unproven: false, approvals: None }
+        let all = KeyGrant {
+            tenant,
+            key: None,
+            uses: UseSet::from_uses(&[GrantUse::Encrypt, GrantUse::Decrypt, GrantUse::Sign, GrantUse::Verify]),
+        };
+        let grants = vec![GrantRecord { identity: parse_identity(APP), grants: vec![all] }];
+        let (administrators, custodians) = (vec![parse_identity(ME)], Vec::new());
+        InitRequest { threshold: 0, custodians, administrators, grants, allow_unproven_shares: false, approvals: None }
     }
 
     /// Ok if initialization failed because the node was initialized before.
-    pub fn initialized_before(failure: Error) -> Result<(), Oops> {
+    pub fn ignore_already_initialized(failure: Error) -> Result<(), BoxError> {
         match failure {
             Error::InvalidRequest(InvalidRequest::AlreadyInitialized) => Ok(()),
             other => {
@@ -88,8 +94,8 @@ impl Home {
 
     /// Prints a warning, and how to try the node. The lines for the shell are also written to `env` and `env-app` in
     /// the folder.
-    pub fn tell(&self, clients: SocketAddr, metrics: SocketAddr) -> Result<(), Oops> {
-        let (me, app) = (self.env(clients, "me")?, self.env(clients, "app")?);
+    pub fn print_instructions(&self, clients: SocketAddr, metrics: SocketAddr) -> Result<(), BoxError> {
+        let (me, app) = (self.shell_exports(clients, "me")?, self.shell_exports(clients, "app")?);
         fs::write(self.folder.join("env"), &me)?;
         fs::write(self.folder.join("env-app"), &app)?;
         let banner = format!(
@@ -105,34 +111,34 @@ impl Home {
              \x20   echo hello | claviger encrypt --key first | claviger decrypt --key first\n\n\
              Ctrl-C stops the node; its folder stays.\n",
             self.folder.display(),
-            quoted(&self.folder.join("env"))?,
-            quoted(&self.folder.join("env-app"))?,
+            shell_quote(&self.folder.join("env"))?,
+            shell_quote(&self.folder.join("env-app"))?,
         );
         Ok(io::stdout().write_all(banner.as_bytes())?)
     }
 
-    fn env(&self, clients: SocketAddr, who: &str) -> Result<String, Oops> {
+    fn shell_exports(&self, clients: SocketAddr, who: &str) -> Result<String, BoxError> {
         let mut lines = format!("    export CLAVIGER_ADDR={clients}\n");
         let files =
             [("CA", "callers-ca.pem".into()), ("CERT", format!("{who}.pem")), ("KEY_FILE", format!("{who}.key"))];
         for (name, file) in files {
-            writeln!(lines, "    export CLAVIGER_{name}={}", quoted(&self.folder.join("tls").join(file))?)?;
+            writeln!(lines, "    export CLAVIGER_{name}={}", shell_quote(&self.folder.join("tls").join(file))?)?;
         }
         Ok(lines)
     }
 }
 
-fn identity(uri: &str) -> Identity {
+fn parse_identity(uri: &str) -> Identity {
     uri.parse().expect("a constant identity")
 }
 
 /// Quotes a path for the shell.
-fn quoted(path: &Path) -> Result<String, Oops> {
+fn shell_quote(path: &Path) -> Result<String, BoxError> {
     let text = path.to_str().ok_or("the development node's folder needs a name in UTF-8")?;
     Ok(format!("'{}'", text.replace('\'', r"'\''")))
 }
 
-fn claim(folder: &Path) -> Result<(), Oops> {
+fn claim_folder(folder: &Path) -> Result<(), BoxError> {
     let made = fs::DirBuilder::new().mode(0o700).recursive(true).create(folder);
     made.map_err(|e| format!("{}: {e}", folder.display()))?;
     let marker = folder.join(MARKER);
@@ -144,34 +150,34 @@ fn claim(folder: &Path) -> Result<(), Oops> {
             return Err(format!("{}: {what}", folder.display()).into());
         }
     }
-    Ok(private(&marker, MARKER_TEXT)?)
+    Ok(write_private_file(&marker, MARKER_TEXT)?)
 }
 
 /// Creates slot key, authorities and certificates. The folder `tls` exists only once all of them do.
-fn furnish(folder: &Path) -> Result<(), Oops> {
-    private(&folder.join("slot.key"), &slot_key())?;
+fn create_keys_and_certificates(folder: &Path) -> Result<(), BoxError> {
+    write_private_file(&folder.join("slot.key"), &generate_slot_key())?;
     let tls = folder.join("tls.new");
     if tls.exists() {
         fs::remove_dir_all(&tls)?;
     }
     fs::DirBuilder::new().mode(0o700).create(&tls)?;
     // Peers need Ed25519 keys. Callers use many TLS libraries, and some of them do not accept Ed25519.
-    let callers = Authority::new("callers", &PKCS_ECDSA_P256_SHA256)?;
-    let peers = Authority::new("peers", &PKCS_ED25519)?;
-    private(&tls.join("callers-ca.pem"), &callers.pem)?;
-    private(&tls.join("peers-ca.pem"), &peers.pem)?;
+    let callers = DevAuthority::new("callers", &PKCS_ECDSA_P256_SHA256)?;
+    let peers = DevAuthority::new("peers", &PKCS_ED25519)?;
+    write_private_file(&tls.join("callers-ca.pem"), &callers.pem)?;
+    write_private_file(&tls.join("peers-ca.pem"), &peers.pem)?;
     let callers_of = |uri, name| (&callers, uri, name);
     for (authority, uri, name) in
         [callers_of(NODE, "server"), (&peers, NODE, "peer"), callers_of(ME, "me"), callers_of(APP, "app")]
     {
-        let (cert, key) = authority.issue(uri)?;
-        private(&tls.join(format!("{name}.pem")), &cert)?;
-        private(&tls.join(format!("{name}.key")), &key)?;
+        let (cert, key) = authority.issue_certificate(uri)?;
+        write_private_file(&tls.join(format!("{name}.pem")), &cert)?;
+        write_private_file(&tls.join(format!("{name}.key")), &key)?;
     }
     Ok(fs::rename(&tls, folder.join("tls"))?)
 }
 
-fn slot_key() -> Zeroizing<String> {
+fn generate_slot_key() -> Zeroizing<String> {
     let mut bytes = Zeroizing::new([0; 32]);
     MachineEntropy.fill(&mut *bytes);
     let mut digits = vec![0; 64];
@@ -179,7 +185,7 @@ fn slot_key() -> Zeroizing<String> {
     Zeroizing::new(String::from_utf8(digits).expect("digits are ASCII"))
 }
 
-fn private(path: &Path, text: &str) -> io::Result<()> {
+fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
     let file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
     let mut file = file?;
     file.write_all(text.as_bytes())?;
@@ -187,28 +193,28 @@ fn private(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// An authority whose key is never saved, so it cannot issue further certificates later.
-struct Authority {
+struct DevAuthority {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
     algorithm: &'static SignatureAlgorithm,
 }
 
-impl Authority {
-    fn new(name: &str, algorithm: &'static SignatureAlgorithm) -> Result<Authority, rcgen::Error> {
+impl DevAuthority {
+    fn new(name: &str, algorithm: &'static SignatureAlgorithm) -> Result<DevAuthority, rcgen::Error> {
         let mut params = CertificateParams::new(Vec::new())?;
         params.distinguished_name.push(DnType::CommonName, format!("Claviger development: {name}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let key = KeyPair::generate_for(algorithm)?;
         let pem = params.self_signed(&key)?.pem();
-        Ok(Authority { pem, issuer: Issuer::new(params, key), algorithm })
+        Ok(DevAuthority { pem, issuer: Issuer::new(params, key), algorithm })
     }
 
-    fn issue(&self, uri: &str) -> Result<(String, Zeroizing<String>), rcgen::Error> {
+    fn issue_certificate(&self, uri: &str) -> Result<(String, Zeroizing<String>), rcgen::Error> {
         let key = KeyPair::generate_for(self.algorithm)?;
         // Only the node's certificate gets the names of this machine: another holder of them could pose as the node.
         // Our own tools do not check these names, but other clients do.
-        let names = if uri == NODE { &HERE[..] } else { &[] };
+        let names = if uri == NODE { &LOCAL_HOST_NAMES[..] } else { &[] };
         let mut params = CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())?;
         params.subject_alt_names.push(SanType::URI(uri.try_into()?));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -219,63 +225,64 @@ impl Authority {
     }
 }
 
-fn config(folder: &Path, listen: SocketAddr) -> Result<Config, Oops> {
+fn dev_config(folder: &Path, listen: SocketAddr) -> Result<DaemonConfig, BoxError> {
     let file = |name: &str| folder.join("tls").join(name);
     let files = |ca: &str, cert: &str, key: &str| TlsFiles { ca: file(ca), cert: file(cert), key: file(key) };
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let name = |text: &str| text.parse::<Segment>();
-    Ok(Config {
-        node: Node {
+    Ok(DaemonConfig {
+        node: NodeSection {
             id: NodeId(1),
             data_dir: folder.join("data"),
             cluster: name(DOMAIN)?,
             region: name("dev")?,
             location: None,
         },
-        listen: Listen { clients: listen, peers: any, metrics: any, reflection: true },
+        listen: ListenSection { clients: listen, peers: any, metrics: any, reflection: true },
         protocols: Protocols::default(),
         tls_clients: files("callers-ca.pem", "server.pem", "server.key"),
         tls_peers: files("peers-ca.pem", "peer.pem", "peer.key"),
         // Never dialled: this is the only node.
         peers: BTreeMap::from([(NodeId(1), any.to_string())]),
-        administrators: vec![identity(ME)],
-        unseal: Unseal::Static(folder.join("slot.key")),
+        administrators: vec![parse_identity(ME)],
+        unseal: UnsealSection::Static(folder.join("slot.key")),
         by_peers: false,
         hsm: None,
-        raft: Raft::default(),
+        raft: RaftSection::default(),
         strict_audit: false,
         audit_keep_days: 0,
-        limits: Limits::default(),
-        log: Log { format: LogFormat::Text, level: "info" },
+        limits: LimitsSection::default(),
+        log: LogSection { format: LogFormat::Text, level: "info" },
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{clock::MachineClock, tls::Credentials};
+    use crate::{clock::MachineClock, tls::TlsCredentials};
     use claviger_env::clock::Clock;
 
     const LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7001);
 
     #[test]
-    fn a_home_is_made_once_and_its_files_serve() {
+    fn dev_folder_is_created_once_and_its_credentials_load() {
         let outer = tempfile::tempdir().unwrap();
         let folder = outer.path().join("new");
-        let home = Home::take(&folder, LISTEN).unwrap();
-        let first = Credentials::load(&home.config, MachineClock.now()).unwrap();
-        let Unseal::Static(slot) = &home.config.unseal else { panic!("a development slot") };
-        let key = crate::tls::static_slot(slot).unwrap();
-        let again = Home::take(&folder, LISTEN).unwrap();
-        assert_eq!(Credentials::load(&again.config, MachineClock.now()).unwrap().identity, first.identity);
-        assert_eq!(crate::tls::static_slot(slot).unwrap().expose(), key.expose());
-        assert!(again.env(LISTEN, "me").unwrap().contains("export CLAVIGER_KEY_FILE='/"));
+        let home = DevFolder::open_or_create(&folder, LISTEN).unwrap();
+        let first = TlsCredentials::load(&home.config, MachineClock.now()).unwrap();
+        let UnsealSection::Static(slot) = &home.config.unseal else { panic!("a development slot") };
+        let key = crate::tls::read_static_slot_key(slot).unwrap();
+        let again = DevFolder::open_or_create(&folder, LISTEN).unwrap();
+        assert_eq!(TlsCredentials::load(&again.config, MachineClock.now()).unwrap().identity, first.identity);
+        assert_eq!(crate::tls::read_static_slot_key(slot).unwrap().expose(), key.expose());
+        assert!(again.shell_exports(LISTEN, "me").unwrap().contains("export CLAVIGER_KEY_FILE='/"));
     }
 
     #[test]
     fn refuses_a_folder_that_is_not_its_own() {
         let folder = tempfile::tempdir().unwrap();
-        let refused = |folder: &Path| Home::take(folder, LISTEN).err().map(|e| e.to_string()).unwrap_or_default();
+        let refused =
+            |folder: &Path| DevFolder::open_or_create(folder, LISTEN).err().map(|e| e.to_string()).unwrap_or_default();
         fs::write(folder.path().join("letters"), "dear").unwrap();
         assert!(refused(folder.path()).contains("in use for something else"));
         let names: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|f| f.unwrap().file_name()).collect();
@@ -287,9 +294,10 @@ mod tests {
     }
 
     #[test]
-    fn refuses_to_listen_to_the_world() {
+    fn refuses_a_non_loopback_address() {
         let folder = tempfile::tempdir().unwrap();
-        let refused = Home::take(&folder.path().join("x"), "0.0.0.0:7001".parse().unwrap()).err().unwrap();
+        let refused =
+            DevFolder::open_or_create(&folder.path().join("x"), "0.0.0.0:7001".parse().unwrap()).err().unwrap();
         assert!(refused.to_string().contains("loopback"));
         assert!(!folder.path().join("x").exists());
     }

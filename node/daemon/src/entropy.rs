@@ -35,10 +35,10 @@ impl Entropy for MachineEntropy {
 }
 
 thread_local! {
-    static GENERATOR: RefCell<Generator> = RefCell::new(Generator::unseeded());
+    static GENERATOR: RefCell<ThreadRng> = RefCell::new(ThreadRng::unseeded());
 }
 
-struct Generator {
+struct ThreadRng {
     key: [u8; KEY_BYTES],
     buffer: [u8; BUFFER_BYTES],
     /// Start of the bytes that were not handed out yet. All bytes before it are zero.
@@ -48,38 +48,38 @@ struct Generator {
     seeded_at: Option<i64>,
 }
 
-impl Generator {
+impl ThreadRng {
     fn unseeded() -> Self {
         let (key, buffer) = ([0; KEY_BYTES], [0; BUFFER_BYTES]);
-        Generator { key, buffer, unused: BUFFER_BYTES, drawn_bytes: 0, seeded_at: None }
+        ThreadRng { key, buffer, unused: BUFFER_BYTES, drawn_bytes: 0, seeded_at: None }
     }
 
     fn fill(&mut self, out: &mut [u8]) {
         let now = clock_gettime(CLOCK).tv_sec;
-        if self.stale(now) {
-            self.seed(now);
+        if self.needs_reseed(now) {
+            self.reseed(now);
         }
         for piece in out.chunks_mut(BUFFER_BYTES) {
-            self.give(piece);
+            self.copy_from_buffer(piece);
         }
     }
 
-    fn stale(&self, now: i64) -> bool {
+    fn needs_reseed(&self, now: i64) -> bool {
         let fresh = self.seeded_at.is_some_and(|at| now.abs_diff(at) <= RESEED_SECONDS_MAX as u64);
         !fresh || self.drawn_bytes >= RESEED_BYTES_MAX
     }
 
     /// Mixes 32 bytes from the system into the key, and wipes the output of the old key.
-    fn seed(&mut self, now: i64) {
+    fn reseed(&mut self, now: i64) {
         let mut fresh = [0; KEY_BYTES];
-        from_system(&mut fresh);
+        fill_from_getrandom(&mut fresh);
         self.key.iter_mut().zip(&fresh).for_each(|(k, f)| *k ^= f);
         fresh.zeroize();
         self.buffer.zeroize();
         (self.unused, self.drawn_bytes, self.seeded_at) = (BUFFER_BYTES, 0, Some(now));
     }
 
-    fn give(&mut self, out: &mut [u8]) {
+    fn copy_from_buffer(&mut self, out: &mut [u8]) {
         let mut done = 0;
         while done < out.len() {
             if self.unused == BUFFER_BYTES {
@@ -104,7 +104,7 @@ impl Generator {
     }
 }
 
-impl Drop for Generator {
+impl Drop for ThreadRng {
     fn drop(&mut self) {
         self.key.zeroize();
         self.buffer.zeroize();
@@ -115,7 +115,7 @@ impl Drop for Generator {
 ///
 /// # Panics
 /// If the system has no randomness: then a key store cannot do anything safely.
-fn from_system(out: &mut [u8]) {
+fn fill_from_getrandom(out: &mut [u8]) {
     let mut done = 0;
     while done < out.len() {
         match getrandom(&mut out[done..], GetRandomFlags::empty()) {
@@ -131,21 +131,21 @@ mod tests {
     use super::*;
 
     /// A generator that was just seeded, with a known key.
-    fn known() -> Generator {
-        let mut g = Generator::unseeded();
+    fn generator_with_known_key() -> ThreadRng {
+        let mut g = ThreadRng::unseeded();
         (g.key, g.seeded_at) = ([7; KEY_BYTES], Some(clock_gettime(CLOCK).tv_sec));
         g
     }
 
     #[test]
-    fn the_stream_is_one_whatever_the_pieces() {
+    fn output_does_not_depend_on_request_sizes() {
         let (mut whole, mut pieces) = ([0; 5_000], [0; 5_000]);
-        known().give(&mut whole);
-        let mut g = known();
+        generator_with_known_key().copy_from_buffer(&mut whole);
+        let mut g = generator_with_known_key();
         let mut rest = pieces.as_mut_slice();
         for n in [1, 12, 32, 1_000, 1_024, 1_025, 1_906] {
             let (piece, after) = rest.split_at_mut(n);
-            g.give(piece);
+            g.copy_from_buffer(piece);
             rest = after;
         }
         assert_eq!(whole, pieces);
@@ -153,26 +153,26 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_is_wiped_and_the_key_has_gone() {
-        let mut g = known();
-        g.give(&mut [0; 100]);
+    fn returned_bytes_are_wiped_and_the_key_is_replaced() {
+        let mut g = generator_with_known_key();
+        g.copy_from_buffer(&mut [0; 100]);
         assert!(g.buffer[..100].iter().all(|b| *b == 0) && g.buffer[100..].iter().any(|b| *b != 0));
         assert_ne!(g.key, [7; KEY_BYTES]);
     }
 
     #[test]
-    fn a_second_and_a_count_seed_again() {
-        let (g, at) = (known(), 1_000);
-        let seeded = |drawn_bytes| Generator { seeded_at: Some(at), drawn_bytes, ..known() };
-        assert!(!g.stale(g.seeded_at.unwrap()) && !seeded(0).stale(at + RESEED_SECONDS_MAX));
-        assert!(Generator::unseeded().stale(0), "never seeded");
-        assert!(seeded(0).stale(at + RESEED_SECONDS_MAX + 1));
-        assert!(seeded(0).stale(at - RESEED_SECONDS_MAX - 1), "a clock of another machine");
-        assert!(seeded(RESEED_BYTES_MAX).stale(at));
+    fn generator_reseeds_after_its_time_or_byte_limit() {
+        let (g, at) = (generator_with_known_key(), 1_000);
+        let seeded = |drawn_bytes| ThreadRng { seeded_at: Some(at), drawn_bytes, ..generator_with_known_key() };
+        assert!(!g.needs_reseed(g.seeded_at.unwrap()) && !seeded(0).needs_reseed(at + RESEED_SECONDS_MAX));
+        assert!(ThreadRng::unseeded().needs_reseed(0), "never seeded");
+        assert!(seeded(0).needs_reseed(at + RESEED_SECONDS_MAX + 1));
+        assert!(seeded(0).needs_reseed(at - RESEED_SECONDS_MAX - 1), "a clock of another machine");
+        assert!(seeded(RESEED_BYTES_MAX).needs_reseed(at));
     }
 
     #[test]
-    fn two_draws_never_agree_in_one_thread_or_in_two() {
+    fn outputs_differ_within_and_across_threads() {
         let draw = || {
             let mut bytes = [0; 32];
             MachineEntropy.fill(&mut bytes);

@@ -13,8 +13,8 @@ pub struct EvictOldest {
 
 impl EvictOldest {
     /// Starts a task. Evicts the oldest ones, so that at most `tasks_max` are running.
-    pub fn begin(&mut self, most: usize, work: impl Future<Output = ()> + Send + 'static) {
-        while self.by_age.len() >= most {
+    pub fn spawn(&mut self, tasks_max: usize, work: impl Future<Output = ()> + Send + 'static) {
+        while self.by_age.len() >= tasks_max {
             self.drop_oldest();
         }
         let number = self.next;
@@ -33,7 +33,7 @@ impl EvictOldest {
     }
 
     /// Removes a task that has ended. Never completes while there is none.
-    pub async fn ended(&mut self) {
+    pub async fn reap_finished_task(&mut self) {
         match self.tasks.join_next().await {
             Some(Ok(number)) => _ = self.by_age.remove(&number),
             // Aborted tasks were removed before. One that panicked is removed when it is the oldest.

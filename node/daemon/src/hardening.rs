@@ -13,7 +13,7 @@ use std::{fs, io};
 ///
 /// # Errors
 /// The system refuses. Then the process must end, because it is not hardened.
-pub fn harden() -> io::Result<()> {
+pub fn harden_process() -> io::Result<()> {
     umask(Mode::RWXG | Mode::RWXO);
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
@@ -29,8 +29,8 @@ pub fn keep_out_of_swap() {
     match lock_memory() {
         Ok(()) => tracing::info!("memory is locked: no key reaches the swap"),
         Err(_) if !has_swap() => tracing::info!("memory is not locked; this host has no swap that a key could reach"),
-        Err(why) => tracing::warn!(
-            error = %why,
+        Err(error) => tracing::warn!(
+            error = %error,
             "keys in memory may be written to this host's swap: set LimitMEMLOCK=infinity, or turn swap off"
         ),
     }
@@ -62,17 +62,17 @@ mod tests {
 
     /// Runs in a process of its own, because hardening cannot be undone.
     #[test]
-    fn nobody_reads_the_memory_of_the_process_nor_is_it_dumped() {
-        let words = ["--exact", "hardening::tests::hardened_process_is_not_dumpable", "--ignored"];
-        let out = Command::new(std::env::current_exe().unwrap()).args(words).output().unwrap();
-        let said = String::from_utf8_lossy(&out.stdout);
-        assert!(out.status.success() && said.contains("1 passed"), "{said}");
+    fn hardening_forbids_memory_access_and_core_dumps() {
+        let args = ["--exact", "hardening::tests::hardened_process_is_not_dumpable", "--ignored"];
+        let out = Command::new(std::env::current_exe().unwrap()).args(args).output().unwrap();
+        let stdout = String::from_utf8_lossy(&out.stdout);
+        assert!(out.status.success() && stdout.contains("1 passed"), "{stdout}");
     }
 
     #[test]
     #[ignore = "run by the one above, in a process of its own"]
-    fn once_hardened() {
-        harden().unwrap();
+    fn hardened_process_is_not_dumpable() {
+        harden_process().unwrap();
         assert_eq!(dumpable_behavior().unwrap(), DumpableBehavior::NotDumpable);
         assert_eq!(getrlimit(Resource::Core), Rlimit { current: Some(0), maximum: Some(0) });
     }

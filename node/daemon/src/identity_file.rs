@@ -2,7 +2,7 @@
 //! cannot open the database of a running node, so it uses this file to detect a replaced key while the node can still
 //! be saved.
 
-use crate::config::Config;
+use crate::config::DaemonConfig;
 use claviger_env::network::PeerCertificate;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -10,12 +10,12 @@ use std::{error, fmt, fs, io};
 
 /// The key in `[tls.peers]` is not the one that the node had.
 #[derive(Debug)]
-pub struct OtherKey {
+pub struct IdentityKeyMismatch {
     key_file: PathBuf,
     identity_file: PathBuf,
 }
 
-impl fmt::Display for OtherKey {
+impl fmt::Display for IdentityKeyMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -27,33 +27,39 @@ impl fmt::Display for OtherKey {
     }
 }
 
-impl error::Error for OtherKey {}
+impl error::Error for IdentityKeyMismatch {}
 
-fn path(config: &Config) -> PathBuf {
+fn identity_file_path(config: &DaemonConfig) -> PathBuf {
     config.node.data_dir.join("node.pub")
 }
 
-fn line(identity: &PeerCertificate) -> String {
-    format!("node {} ed25519 {}\n", identity.claims, hex::encode(identity.key.0))
+fn format_identity_line(identity: &PeerCertificate) -> String {
+    format!("node {} ed25519 {}\n", identity.claimed_id, hex::encode(identity.key.0))
 }
 
 /// Compares the node's key with the file. A file that is missing, damaged or of another node proves nothing: the node then
 /// compares with its member list. The outer error means that the file cannot be read.
-pub fn compare(config: &Config, identity: &PeerCertificate) -> io::Result<Result<(), OtherKey>> {
-    let found = match fs::read(path(config)) {
+pub fn check_key_matches(
+    config: &DaemonConfig,
+    identity: &PeerCertificate,
+) -> io::Result<Result<(), IdentityKeyMismatch>> {
+    let found = match fs::read(identity_file_path(config)) {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Ok(())),
         found => found?,
     };
-    let (wanted, same_node) = (line(identity), format!("node {} ed25519 ", identity.claims));
+    let (wanted, same_node) = (format_identity_line(identity), format!("node {} ed25519 ", identity.claimed_id));
     if found.starts_with(same_node.as_bytes()) && found.len() == wanted.len() && found != wanted.as_bytes() {
-        return Ok(Err(OtherKey { key_file: config.tls_peers.key.clone(), identity_file: path(config) }));
+        return Ok(Err(IdentityKeyMismatch {
+            key_file: config.tls_peers.key.clone(),
+            identity_file: identity_file_path(config),
+        }));
     }
     Ok(Ok(()))
 }
 
 /// Writes the file after a good start. The node runs without it too.
-pub fn write(config: &Config, identity: &PeerCertificate) {
-    let (path, line) = (path(config), line(identity));
+pub fn write(config: &DaemonConfig, identity: &PeerCertificate) {
+    let (path, line) = (identity_file_path(config), format_identity_line(identity));
     if fs::read(&path).is_ok_and(|found| found == line.as_bytes()) {
         return;
     }

@@ -2,14 +2,14 @@
 //! them, and a message must arrive in time: requests that never end cannot lock other callers out.
 
 use crate::{
-    body_limit::{BodyLimit, Counted, Long},
+    body_limit::{BodyLimit, ByteBudget, ByteReservation},
     connection_limit::{self, ConnectionLimit},
     listen::{Request, Response},
-    outgoing::{Held, Outgoing},
-    traffic::{self, Traffic},
+    outgoing::{CallResources, OutgoingBody},
+    traffic::{self, ListenerMetrics},
 };
 use claviger_core::name::Digest;
-use claviger_server::{ANSWER_STREAMS, Connection, REQUEST_STREAMS, Sent};
+use claviger_server::{ClientConnection, REQUEST_STREAMS, RESPONSE_STREAMS, SendKind};
 use futures_util::{FutureExt, future::Either};
 use std::{
     future::{Ready, ready},
@@ -21,136 +21,144 @@ use tonic::Status;
 
 /// Health checks and seal requests have limits of their own: an administrator must be able to inspect and seal a
 /// flooded node. A health watch can last as long as its caller likes.
-const HEALTH: &str = "/grpc.health.v1.Health/";
-const SEAL: &str = "/claviger.v1.Seal/";
+const HEALTH_PATH_PREFIX: &str = "/grpc.health.v1.Health/";
+const SEAL_PATH_PREFIX: &str = "/claviger.v1.Seal/";
 /// The maximum number of requests in flight under [`SEAL_PATH_PREFIX`], in all and for one certificate.
 const SEAL_MAX: usize = 1_024;
-const SEAL_OF_ONE_MAX: usize = 16;
+const SEAL_PER_KEY_MAX: usize = 16;
 
 /// The limit as a layer, shared by all connections.
 #[derive(Clone)]
-pub struct InFlight {
-    room: Arc<ConnectionLimit>,
+pub struct InFlightLimit {
+    general: Arc<ConnectionLimit>,
     health: Arc<ConnectionLimit>,
     seal: Arc<ConnectionLimit>,
-    messages: Arc<Long>,
-    answers: Arc<Long>,
-    traffic: Traffic,
+    messages: Arc<ByteBudget>,
+    answers: Arc<ByteBudget>,
+    traffic: ListenerMetrics,
 }
 
-impl InFlight {
+impl InFlightLimit {
     /// At most `total_max` requests, half of them with one certificate.
-    pub fn new(most: usize, traffic: Traffic) -> Self {
-        InFlight::shared(most, most.div_ceil(2), traffic)
+    pub fn new(total_max: usize, traffic: ListenerMetrics) -> Self {
+        InFlightLimit::with_per_key_max(total_max, total_max.div_ceil(2), traffic)
     }
 
-    pub fn shared(most: usize, most_of_one: usize, traffic: Traffic) -> Self {
-        let (room, health) = (ConnectionLimit::shared(most, most_of_one), ConnectionLimit::new(most));
-        let seal = ConnectionLimit::shared(SEAL_MAX, SEAL_OF_ONE_MAX);
-        InFlight { room, health, seal, messages: Long::messages(), answers: Long::answers(), traffic }
+    pub fn with_per_key_max(total_max: usize, per_key_max: usize, traffic: ListenerMetrics) -> Self {
+        let (general, health) =
+            (ConnectionLimit::with_per_key_max(total_max, per_key_max), ConnectionLimit::new(total_max));
+        let seal = ConnectionLimit::with_per_key_max(SEAL_MAX, SEAL_PER_KEY_MAX);
+        InFlightLimit {
+            general,
+            health,
+            seal,
+            messages: ByteBudget::for_requests(),
+            answers: ByteBudget::for_responses(),
+            traffic,
+        }
     }
 
     /// A permit for one more request with that key. None if there are too many, which is counted.
-    pub fn enter(&self, key: Digest) -> Option<RequestPermit> {
-        self.counted(self.room.take(key))
+    pub fn try_acquire(&self, key: Digest) -> Option<RequestPermit> {
+        self.record_admission(self.general.try_acquire(key))
     }
 
     /// Like `try_acquire`, under the limit that applies to `path`.
-    fn admit(&self, path: &str, key: Digest) -> Option<RequestPermit> {
-        let room = match path {
-            _ if path.starts_with(SEAL) => &self.seal,
-            _ if path.starts_with(HEALTH) => &self.health,
-            _ => &self.room,
+    fn try_acquire_for_path(&self, path: &str, key: Digest) -> Option<RequestPermit> {
+        let limit = match path {
+            _ if path.starts_with(SEAL_PATH_PREFIX) => &self.seal,
+            _ if path.starts_with(HEALTH_PATH_PREFIX) => &self.health,
+            _ => &self.general,
         };
-        self.counted(room.take(key))
+        self.record_admission(limit.try_acquire(key))
     }
 
     /// Counts the bytes of one message with that key, once it is long.
-    pub fn message(&self, key: Digest) -> Counted {
-        Counted::new(key, self.messages.clone())
+    pub fn new_byte_reservation(&self, key: Digest) -> ByteReservation {
+        ByteReservation::new(key, self.messages.clone())
     }
 
-    fn counted(
+    fn record_admission(
         &self,
-        room: Result<connection_limit::ConnectionPermit, connection_limit::Full>,
+        permit: Result<connection_limit::ConnectionPermit, connection_limit::LimitReached>,
     ) -> Option<RequestPermit> {
-        let Ok(room) = room else {
+        let Ok(permit) = permit else {
             self.traffic.requests_turned_away.inc();
             return None;
         };
-        Some(RequestPermit { _room: room, _counted: traffic::Held::new(&self.traffic.requests) })
+        Some(RequestPermit { _permit: permit, _counted: traffic::GaugeGuard::new(&self.traffic.requests) })
     }
 }
 
-impl<S> tower::Layer<S> for InFlight {
-    type Service = Bounded<S>;
-    fn layer(&self, inner: S) -> Bounded<S> {
-        Bounded { inner, bound: self.clone() }
+impl<S> tower::Layer<S> for InFlightLimit {
+    type Service = InFlightService<S>;
+    fn layer(&self, inner: S) -> InFlightService<S> {
+        InFlightService { inner, limit: self.clone() }
     }
 }
 
 #[derive(Clone)]
-pub struct Bounded<S> {
+pub struct InFlightService<S> {
     inner: S,
-    bound: InFlight,
+    limit: InFlightLimit,
 }
 
-impl<S> tower::Service<Request> for Bounded<S>
+impl<S> tower::Service<Request> for InFlightService<S>
 where
     S: tower::Service<Request, Response = Response>,
     S::Future: Send + 'static,
 {
     type Response = Response;
     type Error = S::Error;
-    type Future = Either<Holding<S::Future>, Ready<Result<Response, S::Error>>>;
+    type Future = Either<PermitHoldingFuture<S::Future>, Ready<Result<Response, S::Error>>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(cx)
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
-        let (path, from) = (request.uri().path(), request.extensions().get::<Connection>());
+        let (path, from) = (request.uri().path(), request.extensions().get::<ClientConnection>());
         let streams = REQUEST_STREAMS.contains(&path);
-        let sent = if ANSWER_STREAMS.contains(&path) { Sent::Stream } else { Sent::Answer };
+        let sent = if RESPONSE_STREAMS.contains(&path) { SendKind::Stream } else { SendKind::Response };
         let stranger = || (Digest([0; 32]), Arc::default());
-        let (key, unread) = from.map_or_else(stranger, |from| (from.key(), from.unread().clone()));
-        let Some(place) = self.bound.admit(path, key) else {
-            return ready(Ok(full())).right_future();
+        let (key, unread) = from.map_or_else(stranger, |from| (from.key_hash(), from.send_tracker().clone()));
+        let Some(permit) = self.limit.try_acquire_for_path(path, key) else {
+            return ready(Ok(too_many_requests_response())).right_future();
         };
-        let message = Arc::new(self.bound.message(key));
-        let answer = Counted::new(key, self.bound.answers.clone());
+        let message = Arc::new(self.limit.new_byte_reservation(key));
+        let answer = ByteReservation::new(key, self.limit.answers.clone());
         let request = match streams {
             true => request,
             false => request.map(|body| tonic::body::Body::new(BodyLimit::new(body, message.clone()))),
         };
-        let held = Held { _place: place, message, answer, unread, sent };
-        Holding { answer: Box::pin(self.inner.call(request)), held: Some(held) }.left_future()
+        let held = CallResources { _permit: permit, message, answer, unread, sent };
+        PermitHoldingFuture { answer: Box::pin(self.inner.call(request)), held: Some(held) }.left_future()
     }
 }
 
-fn full() -> Response {
+fn too_many_requests_response() -> Response {
     Status::resource_exhausted("this node is handling too many requests; try again").into_http()
 }
 
 /// A call that passes its permit to the body of its response.
-pub struct Holding<F> {
+pub struct PermitHoldingFuture<F> {
     answer: Pin<Box<F>>,
     /// None once the body has it.
-    held: Option<Held>,
+    held: Option<CallResources>,
 }
 
 /// Counts one request until it is dropped.
 pub struct RequestPermit {
-    _room: connection_limit::ConnectionPermit,
-    _counted: traffic::Held,
+    _permit: connection_limit::ConnectionPermit,
+    _counted: traffic::GaugeGuard,
 }
 
-impl<F: Future<Output = Result<Response, E>>, E> Future for Holding<F> {
+impl<F: Future<Output = Result<Response, E>>, E> Future for PermitHoldingFuture<F> {
     type Output = Result<Response, E>;
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = std::task::ready!(self.answer.as_mut().poll(cx));
         let held = self.held.take().expect("polled until it was ready");
-        Poll::Ready(answer.map(|a| a.map(|body| tonic::body::Body::new(Outgoing::new(body, held)))))
+        Poll::Ready(answer.map(|a| a.map(|body| tonic::body::Body::new(OutgoingBody::new(body, held)))))
     }
 }
 
@@ -162,8 +170,8 @@ mod tests {
 
     /// Responds at once. The test reads the body later, or never.
     #[derive(Clone)]
-    struct Prompt;
-    impl Service<Request> for Prompt {
+    struct ImmediateService;
+    impl Service<Request> for ImmediateService {
         type Response = Response;
         type Error = std::convert::Infallible;
         type Future = Ready<Result<Response, Self::Error>>;
@@ -176,26 +184,26 @@ mod tests {
         }
     }
 
-    fn asking(path: &str) -> Request {
+    fn empty_request(path: &str) -> Request {
         tonic::codegen::http::Request::builder().uri(path).body(tonic::body::Body::empty()).unwrap()
     }
 
     #[tokio::test]
-    async fn refuses_one_more_until_an_answer_is_through() {
-        let traffic = Traffic::default();
+    async fn refuses_requests_over_the_limit_until_a_response_is_done() {
+        let traffic = ListenerMetrics::default();
         // One certificate gets half of the four.
-        let mut service = InFlight::new(4, traffic.clone()).layer(Prompt);
+        let mut service = InFlightLimit::new(4, traffic.clone()).layer(ImmediateService);
         let status = |r: &Response| r.headers().get("grpc-status").map(|s| s.to_str().unwrap().to_owned());
-        let first = service.call(asking("/claviger.v1.Crypto/Encrypt")).await.unwrap();
-        let second = service.call(asking("/claviger.v1.Crypto/Encrypt"));
-        let refused = service.call(asking("/claviger.v1.Crypto/Encrypt")).await.unwrap();
+        let first = service.call(empty_request("/claviger.v1.Crypto/Encrypt")).await.unwrap();
+        let second = service.call(empty_request("/claviger.v1.Crypto/Encrypt"));
+        let refused = service.call(empty_request("/claviger.v1.Crypto/Encrypt")).await.unwrap();
         assert_eq!(status(&refused).as_deref(), Some("8"), "RESOURCE_EXHAUSTED");
         assert_eq!((traffic.requests.get(), traffic.requests_turned_away.get()), (2, 1));
         for always in ["/grpc.health.v1.Health/Check", "/claviger.v1.Seal/Seal"] {
-            assert_eq!(status(&service.call(asking(always)).await.unwrap()), None);
+            assert_eq!(status(&service.call(empty_request(always)).await.unwrap()), None);
         }
         drop(first);
-        assert_eq!(status(&service.call(asking("/claviger.v1.Crypto/Encrypt")).await.unwrap()), None);
+        assert_eq!(status(&service.call(empty_request("/claviger.v1.Crypto/Encrypt")).await.unwrap()), None);
         drop(second);
         assert_eq!((traffic.requests.get(), traffic.requests_turned_away.get()), (0, 1));
     }

@@ -19,17 +19,17 @@ pub mod fuzz;
 mod hardening;
 mod identity_file;
 mod in_flight;
-mod line;
 mod listen;
 mod logs;
+mod metrics_server;
 mod network;
 mod outgoing;
 mod peer;
+mod peer_framing;
 mod pin;
 mod process_metrics;
 mod protocols;
 mod removal;
-mod scrape;
 mod tls;
 mod traffic;
 mod wiring;
@@ -39,52 +39,52 @@ use claviger_core::crypto::SigningKey;
 use claviger_env::clock::Clock;
 use claviger_host::home;
 use claviger_rocks::OpenFailed;
-use claviger_server::{Ended, StartFailed};
+use claviger_server::{NodeExit, NodeStartFailed};
 pub use config::Protocols;
-use config::{Config, Unseal};
+use config::{DaemonConfig, UnsealSection};
 use data_folder::FolderGone;
-use pin::Pin;
+use pin::PinSource;
 use std::{error::Error, fmt::Write, net::SocketAddr, path::Path, sync::Arc};
 pub use wiring::Hooks;
 
 const _: () = assert!(!claviger_core::MUTANTS, "a daemon is never built with planted bugs");
 
 /// Result of a subcommand. The error is a sentence for the operator.
-pub type Done<T = ()> = Result<T, Box<dyn Error>>;
+pub type CommandResult<T = ()> = Result<T, Box<dyn Error>>;
 
 /// Runs a node until a signal or an error ends it. `ticket` is a file with a join ticket: a node that belongs to no
 /// cluster yet joins the one that issued it.
 ///
 /// # Errors
 /// Why the node could not start, or had to end.
-pub fn run(file: &Path, ticket: Option<&Path>) -> Done {
-    let config = Config::load(file)?;
-    logs::start(&config.log);
-    hardening::harden()?;
-    let ticket = ticket.map(|file| tls::ticket(file, config.node.id)).transpose()?;
+pub fn run(file: &Path, ticket: Option<&Path>) -> CommandResult {
+    let config = DaemonConfig::load(file)?;
+    logs::init_logging(&config.log);
+    hardening::harden_process()?;
+    let ticket = ticket.map(|file| tls::read_join_ticket(file, config.node.id)).transpose()?;
     wiring::run(config, None, ticket, Hooks::default())
 }
 
 /// Whether a person must act before the node is started again.
-pub fn is_for_people(why: &(dyn Error + 'static)) -> bool {
-    let damaged = why.downcast_ref::<OpenFailed>().is_some_and(|why| matches!(why, OpenFailed::Damaged { .. }));
-    let refused = why.downcast_ref::<StartFailed>().is_some_and(StartFailed::is_for_people);
+pub fn needs_operator(error: &(dyn Error + 'static)) -> bool {
+    let damaged = error.downcast_ref::<OpenFailed>().is_some_and(|error| matches!(error, OpenFailed::Damaged { .. }));
+    let refused = error.downcast_ref::<NodeStartFailed>().is_some_and(NodeStartFailed::needs_operator);
     damaged
         || refused
-        || why.is::<FolderGone>()
-        || why.is::<removal::Removed>()
-        || why.is::<identity_file::OtherKey>()
-        || why.downcast_ref::<Ended>().is_some_and(|ended| ended.for_people)
+        || error.is::<FolderGone>()
+        || error.is::<removal::NodeRemoved>()
+        || error.is::<identity_file::IdentityKeyMismatch>()
+        || error.downcast_ref::<NodeExit>().is_some_and(|ended| ended.needs_operator)
 }
 
 /// Like [`run`], with hooks: for planted bugs, and for services to measure against.
 ///
 /// # Errors
 /// As [`run`].
-pub fn run_with(file: &Path, hooks: Hooks) -> Done {
-    let config = Config::load(file)?;
-    logs::start(&config.log);
-    hardening::harden()?;
+pub fn run_with_hooks(file: &Path, hooks: Hooks) -> CommandResult {
+    let config = DaemonConfig::load(file)?;
+    logs::init_logging(&config.log);
+    hardening::harden_process()?;
     wiring::run(config, None, None, hooks)
 }
 
@@ -92,16 +92,22 @@ pub fn run_with(file: &Path, hooks: Hooks) -> Done {
 ///
 /// # Errors
 /// As [`run`].
-pub fn develop(data: &Path, listen: SocketAddr, short_periods: bool, protocols: config::Protocols) -> Done {
+pub fn run_dev_node(
+    data: &Path,
+    listen: SocketAddr,
+    short_periods: bool,
+    protocols: config::Protocols,
+) -> CommandResult {
     if !protocols.kmip.iter().chain(&protocols.transit).all(|address| address.ip().is_loopback()) {
         return Err("a development node listens on a loopback address only".into());
     }
-    hardening::harden()?;
+    hardening::harden_process()?;
     // The shell does not replace `~` in `--data=~/dev`.
-    let data = data.to_str().and_then(|text| home::located(Path::new(""), text)).unwrap_or_else(|| data.to_owned());
-    let mut home = dev::Home::take(&data, listen)?;
+    let data =
+        data.to_str().and_then(|text| home::resolve_path(Path::new(""), text)).unwrap_or_else(|| data.to_owned());
+    let mut home = dev::DevFolder::open_or_create(&data, listen)?;
     (home.short_periods, home.config.protocols) = (short_periods, protocols);
-    logs::start(&home.config.log);
+    logs::init_logging(&home.config.log);
     wiring::run(home.config.clone(), Some(home), None, Hooks::default())
 }
 
@@ -110,20 +116,20 @@ pub fn develop(data: &Path, listen: SocketAddr, short_periods: bool, protocols: 
 ///
 /// # Errors
 /// The section or the PIN is missing, the token refuses, or the new key does not decrypt what it has encrypted.
-pub fn make_hsm_key(file: &Path, pin_file: Option<&Path>) -> Done<String> {
-    let config = Config::load(file)?;
-    hardening::harden()?;
+pub fn generate_hsm_key(file: &Path, pin_file: Option<&Path>) -> CommandResult<String> {
+    let config = DaemonConfig::load(file)?;
+    hardening::harden_process()?;
     let hsm = config.hsm.as_ref().ok_or_else(|| format!("{}: the section [hsm] is missing", file.display()))?;
     let pin = match pin_file {
-        Some(file) if file == "-" => Pin::standard_input()?,
-        Some(file) => Pin::file(file.to_owned()),
-        None => Pin::file(hsm.pin_file.clone()),
+        Some(file) if file == "-" => PinSource::from_stdin()?,
+        Some(file) => PinSource::from_file(file.to_owned()),
+        None => PinSource::from_file(hsm.pin_file.clone()),
     };
-    pin.read().map(drop).map_err(|why| {
-        format!("{why}; name another file with --pin-file, or use `--pin-file -` to read standard input")
+    pin.read().map(drop).map_err(|error| {
+        format!("{error}; name another file with --pin-file, or use `--pin-file -` to read standard input")
     })?;
-    let identity = SigningKey::from_seed(tls::identity_seed(&config.tls_peers)?);
-    let settings = pin::entered(hsm, pin, &config.node.data_dir, identity);
+    let identity = SigningKey::from_seed(tls::read_identity_seed(&config.tls_peers)?);
+    let settings = pin::pkcs11_settings(hsm, pin, &config.node.data_dir, identity);
     claviger_pkcs11::generate_key(settings, Arc::new(entropy::MachineEntropy))?;
     Ok(format!(
         "the token {:?} has created the key {:?}. The key was tested, and cannot leave the token\n",
@@ -135,40 +141,43 @@ pub fn make_hsm_key(file: &Path, pin_file: Option<&Path>) -> Done<String> {
 ///
 /// # Errors
 /// What is wrong with the configuration or a file.
-pub fn check(file: &Path) -> Done<String> {
-    let config = Config::load(file)?;
+pub fn check_config(file: &Path) -> CommandResult<String> {
+    let config = DaemonConfig::load(file)?;
     let now = clock::MachineClock.now();
-    let credentials = tls::Credentials::load(&config, now)?;
-    if let Unseal::Static(slot) = &config.unseal {
-        drop(tls::static_slot(slot)?);
+    let credentials = tls::TlsCredentials::load(&config, now)?;
+    if let UnsealSection::Static(slot) = &config.unseal {
+        drop(tls::read_static_slot_key(slot)?);
     }
-    data_folder::check(&config.node.data_dir)?;
+    data_folder::check_usable(&config.node.data_dir)?;
     let mut text = config.to_string();
-    match identity_file::compare(&config, &credentials.identity) {
+    match identity_file::check_key_matches(&config, &credentials.identity) {
         // Returned as text, so that the exit status is not 3: that status is only for a node that was started.
         Ok(compared) => compared.map_err(|other| other.to_string())?,
         Err(e) => writeln!(text, "# tls.peers: the key was not compared with that of the data folder: {e}")?,
     }
     // Only a warning: a service that checks before each start must reach the start, whose exit status 3 ends its
     // retries.
-    if let Err(removed) = removal::check(&config.node.data_dir) {
+    if let Err(removed) = removal::check_not_removed(&config.node.data_dir) {
         writeln!(text, "# node: {removed}")?;
     }
     if let Some(hsm) = &config.hsm {
         // Only a warning, because a node without its HSM still votes. And no login: a service that checks before each
         // start would try a wrong PIN twice.
-        let pin = tls::pin(&hsm.pin_file).map(drop).map_err(|why| why.to_string());
-        let there = std::fs::metadata(&hsm.module).map(drop).map_err(|e| format!("{}: {e}", hsm.module.display()));
-        for why in [pin, there].into_iter().filter_map(Result::err) {
-            writeln!(text, "# hsm: {why}; until that is corrected, custodians must open the node")?;
+        let pin = tls::read_pin(&hsm.pin_file).map(drop).map_err(|error| error.to_string());
+        let module_exists =
+            std::fs::metadata(&hsm.module).map(drop).map_err(|e| format!("{}: {e}", hsm.module.display()));
+        for error in [pin, module_exists].into_iter().filter_map(Result::err) {
+            writeln!(text, "# hsm: {error}; until that is corrected, custodians must open the node")?;
         }
     }
-    if let Some(why) = config.told_elsewhere() {
-        writeln!(text, "# peers: {why}")?;
+    if let Some(warning) = config.peer_address_mismatch_warning() {
+        writeln!(text, "# peers: {warning}")?;
     }
-    if config.tls_clients.ca != config.tls_peers.ca && same_content(&config.tls_clients.cert, &config.tls_peers.cert) {
-        let why = "cert is also the certificate of [tls.peers]; callers refuse it unless they trust the authority of the nodes";
-        writeln!(text, "# tls.clients: {why}")?;
+    if config.tls_clients.ca != config.tls_peers.ca
+        && have_same_content(&config.tls_clients.cert, &config.tls_peers.cert)
+    {
+        let warning = "cert is also the certificate of [tls.peers]; callers refuse it unless they trust the authority of the nodes";
+        writeln!(text, "# tls.clients: {warning}")?;
     }
     for (section, expires_at) in credentials.expiries {
         writeln!(text, "# {section}: the certificate expires at {expires_at}")?;
@@ -177,6 +186,6 @@ pub fn check(file: &Path) -> Done<String> {
     Ok(text)
 }
 
-fn same_content(one: &Path, other: &Path) -> bool {
+fn have_same_content(one: &Path, other: &Path) -> bool {
     std::fs::read(one).is_ok_and(|one| std::fs::read(other).is_ok_and(|other| one == other))
 }

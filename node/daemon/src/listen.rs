@@ -3,19 +3,20 @@
 //! a good one.
 
 use crate::{
-    config::Limits,
+    config::LimitsSection,
     connection_limit::{ConnectionLimit, ConnectionPermit},
     evict_oldest::EvictOldest,
-    in_flight::InFlight,
-    tls::{ExpiryWarnings, LiveTls, Port, ProvenChain},
-    traffic::{Held, Traffic},
+    in_flight::InFlightLimit,
+    tls::{ExpiryWarnings, ListenerKind, LiveTls, ProvenChain},
+    traffic::{GaugeGuard, ListenerMetrics},
     write_coalescer::WriteCoalescer,
 };
 use bytes::Bytes;
+use claviger_core::name::Digest;
 use claviger_core::time::UnixMs;
 use claviger_env::clock::Clock;
 use claviger_server::service::Service;
-use claviger_server::{Leaf, read_leaf};
+use claviger_server::{LeafCertificate, parse_leaf_certificate};
 use futures_util::future::Either;
 use http_body_util::Full;
 use hyper::{
@@ -48,12 +49,12 @@ use tonic::{
 
 /// A connection lives at least this long, in milliseconds, so that its caller learns why calls are refused. This does
 /// not apply if its certificate expires or loses its authority.
-const PARTING_MS: u64 = 5_000;
+const CLOSE_GRACE_MS: u64 = 5_000;
 pub const HANDSHAKE_MS_MAX: u64 = 5_000;
 /// Connections that the system holds for us before we accept them.
 const BACKLOG: u32 = 4_096;
 /// Proven connections that wait for gRPC to take them.
-const GUESTS_WAITING_MAX: usize = 64;
+const QUEUED_CONNECTIONS_MAX: usize = 64;
 /// Pause when the process has no file descriptor left, in milliseconds: no event signals that one is free.
 const NO_FILES_PAUSE_MS: u64 = 10;
 /// The protocol name of callers in TLS (ALPN).
@@ -70,22 +71,22 @@ const KEEP_ALIVE_MS: u64 = 20_000;
 const KEEP_ALIVE_ANSWER_MS_MAX: u64 = 10_000;
 
 /// Becomes true when the process must stop.
-pub type Stop = watch::Receiver<bool>;
+pub type StopSignal = watch::Receiver<bool>;
 
 /// Completes on a stop, or when the sender is dropped.
-pub async fn stopped(mut stop: Stop) {
+pub async fn wait_for_stop(mut stop: StopSignal) {
     // The error means that the sender was dropped, which is a stop too.
     let _ = stop.wait_for(|s| *s).await;
 }
 
 /// Returns the reason if a connection must be closed now. `I` describes its other end.
-pub type Closes<I> = dyn Fn(&I) -> Option<&'static str> + Send + Sync;
+pub type CloseReasonFn<I> = dyn Fn(&I) -> Option<&'static str> + Send + Sync;
 
 /// Settings of a listener. `I` is what gRPC handlers learn about the certificate of a connection.
 pub struct ListenerConfig<I> {
     pub tls: Arc<LiveTls>,
     /// Chooses the TLS configuration and the authorities.
-    pub port: Port,
+    pub port: ListenerKind,
     /// The protocol name that TLS must have negotiated (ALPN).
     pub protocol: &'static [u8],
     /// While this service is not healthy, connections are closed before their handshake.
@@ -95,13 +96,13 @@ pub struct ListenerConfig<I> {
     pub admit: Box<dyn Fn(Bytes) -> Option<I> + Send + Sync>,
     /// Decides whether to close a connection. Not called in its first moments, so that callers learn why their calls
     /// are refused.
-    pub closes: Box<Closes<I>>,
+    pub close_reason: Box<CloseReasonFn<I>>,
     /// Whether other responses are about to be written. A small write then waits, and is sent together with them.
     pub more_follows: Box<dyn Fn() -> bool + Send + Sync>,
     /// To check whether a certificate has expired.
     pub clock: Arc<dyn Clock>,
-    pub limits: Limits,
-    pub traffic: Traffic,
+    pub limits: LimitsSection,
+    pub traffic: ListenerMetrics,
 }
 
 /// Binds an address, with a backlog that is long enough for a flood.
@@ -124,12 +125,12 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 ///
 /// # Errors
 /// Those of the gRPC server, which has none once it runs.
-pub async fn serve<I>(
+pub async fn serve_grpc<I>(
     listener: TcpListener,
     listener_config: ListenerConfig<I>,
     routes: Routes,
-    bound: InFlight,
-    stop: Stop,
+    in_flight: InFlightLimit,
+    stop: StopSignal,
 ) -> Result<(), tonic::transport::Error>
 where
     I: Clone + Send + Sync + Unpin + 'static,
@@ -140,8 +141,8 @@ where
         0 => Server::builder(),
         seconds => Server::builder().max_connection_age(Duration::from_secs(seconds)),
     };
-    let (come, accepting) = admitted(listener, listener_config, stop.clone());
-    let incoming = ReceiverStream::new(come).map(Ok::<_, io::Error>);
+    let (connections, accepting) = spawn_acceptor(listener, listener_config, stop.clone());
+    let incoming = ReceiverStream::new(connections).map(Ok::<_, io::Error>);
     let served = server
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -149,23 +150,23 @@ where
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
         .http2_keepalive_interval(Some(Duration::from_millis(KEEP_ALIVE_MS)))
         .http2_keepalive_timeout(Some(Duration::from_millis(KEEP_ALIVE_ANSWER_MS_MAX)))
-        .layer(bound)
+        .layer(in_flight)
         .layer(tower::layer::layer_fn(GrpcOnly))
         .add_routes(routes)
-        .serve_with_incoming_shutdown(incoming, stopped(stop))
+        .serve_with_incoming_shutdown(incoming, wait_for_stop(stop))
         .await;
     accepting.abort();
     served
 }
 
 /// Accepts connections until `stop`. Returns those with a proven certificate, and the task that accepts them.
-pub fn admitted<I: Send + 'static>(
+pub fn spawn_acceptor<I: Send + 'static>(
     listener: TcpListener,
     listener_config: ListenerConfig<I>,
-    stop: Stop,
-) -> (mpsc::Receiver<Guest<I>>, JoinHandle<()>) {
-    let (guests, come) = mpsc::channel(GUESTS_WAITING_MAX);
-    (come, tokio::spawn(accept(listener, Arc::new(listener_config), guests, stop)))
+    stop: StopSignal,
+) -> (mpsc::Receiver<VerifiedConnection<I>>, JoinHandle<()>) {
+    let (verified_tx, connections) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
+    (connections, tokio::spawn(run_accept_loop(listener, Arc::new(listener_config), verified_tx, stop)))
 }
 
 pub type Request = tonic::codegen::http::Request<tonic::body::Body>;
@@ -198,27 +199,27 @@ impl<S: tower::Service<Request, Response = Response>> tower::Service<Request> fo
     }
 }
 
-async fn accept<I: Send + 'static>(
+async fn run_accept_loop<I: Send + 'static>(
     listener: TcpListener,
     listener_config: Arc<ListenerConfig<I>>,
-    guests: mpsc::Sender<Guest<I>>,
-    stop: Stop,
+    verified_tx: mpsc::Sender<VerifiedConnection<I>>,
+    stop: StopSignal,
 ) {
-    let places = ConnectionLimit::new(listener_config.limits.connections);
+    let connection_limit = ConnectionLimit::new(listener_config.limits.connections);
     let warnings = Arc::new(ExpiryWarnings::default());
     let mut handshakes = EvictOldest::default();
-    let mut stopped = std::pin::pin!(stopped(stop));
+    let mut stopped = std::pin::pin!(wait_for_stop(stop));
     loop {
         tokio::select! {
             biased;
             () = &mut stopped => return,
-            () = handshakes.ended() => {}
+            () = handshakes.reap_finished_task() => {}
             next = listener.accept() => match next {
                 Ok((stream, _)) => {
-                    let work = receive(stream, listener_config.clone(), places.clone(), warnings.clone(), guests.clone());
-                    handshakes.begin(listener_config.limits.handshakes, work);
+                    let work = handshake_and_admit(stream, listener_config.clone(), connection_limit.clone(), warnings.clone(), verified_tx.clone());
+                    handshakes.spawn(listener_config.limits.handshakes, work);
                 }
-                Err(e) if of_one_connection(&e) => {}
+                Err(e) if is_per_connection_error(&e) => {}
                 Err(e) => {
                     tracing::warn!(error = %e, "cannot accept connections; dropping the oldest handshake");
                     handshakes.drop_oldest();
@@ -230,74 +231,79 @@ async fn accept<I: Send + 'static>(
 }
 
 /// Whether the error concerns only one connection.
-fn of_one_connection(e: &io::Error) -> bool {
+fn is_per_connection_error(e: &io::Error) -> bool {
     matches!(e.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset | io::ErrorKind::Interrupted)
 }
 
 /// Takes a new connection through its handshake. A failed handshake ends the connection, and is counted.
-async fn receive<I>(
+async fn handshake_and_admit<I>(
     stream: TcpStream,
     listener_config: Arc<ListenerConfig<I>>,
-    places: Arc<ConnectionLimit>,
+    connection_limit: Arc<ConnectionLimit>,
     warnings: Arc<ExpiryWarnings>,
-    guests: mpsc::Sender<Guest<I>>,
+    verified_tx: mpsc::Sender<VerifiedConnection<I>>,
 ) {
     if listener_config.only_while_healthy.as_ref().is_some_and(|service| service.check_health().is_err()) {
         return;
     }
-    let (limit, handshake) = (Duration::from_millis(HANDSHAKE_MS_MAX), listener_config.traffic.handshake());
+    let (limit, handshake) = (Duration::from_millis(HANDSHAKE_MS_MAX), listener_config.traffic.begin_handshake());
     let (tls, port) = (&listener_config.tls, listener_config.port);
     let generation = tls.generation();
-    let Ok(Ok(stream)) = tokio::time::timeout(limit, shake(stream, tls.now().server(port))).await else { return };
+    let Ok(Ok(stream)) = tokio::time::timeout(limit, accept_tls(stream, tls.credentials().server_config(port))).await
+    else {
+        return;
+    };
     if stream.get_ref().1.alpn_protocol().unwrap_or(NO_ALPN) != listener_config.protocol {
         return;
     }
-    let Some((leaf, facts)) = proven(&stream) else { return };
-    if warnings.check(&facts, listener_config.clock.now()) {
+    let Some((leaf, cert_info)) = peer_leaf_certificate(&stream) else { return };
+    if warnings.warn_if_due_for_renewal(&cert_info, listener_config.clock.now()) {
         listener_config.traffic.handshakes_expiring.inc();
     }
-    let place = match places.take(claviger_core::name::Digest(facts.key_hash.0)) {
-        Ok(place) => place,
-        Err(full) => {
-            handshake.done();
+    let permit = match connection_limit.try_acquire(Digest(cert_info.key_hash.0)) {
+        Ok(permit) => permit,
+        Err(reached) => {
+            handshake.mark_succeeded();
             listener_config.traffic.connections_refused.inc();
-            tracing::warn!("a connection was refused: {}", full.told());
+            tracing::warn!("a connection was refused: {}", reached.as_str());
             return;
         }
     };
     let chain = ProvenChain::new(stream.get_ref().1, tls.clone(), port, generation);
-    if let Some(guest) = Guest::new(stream, listener_config, place, (leaf, chain), facts.expires_at) {
-        handshake.done();
+    if let Some(connection) =
+        VerifiedConnection::new(stream, listener_config, permit, (leaf, chain), cert_info.expires_at)
+    {
+        handshake.mark_succeeded();
         // The send fails only if gRPC has stopped.
-        let _ = guests.send(guest).await;
+        let _ = verified_tx.send(connection).await;
     }
 }
 
 /// The leaf certificate that the handshake has proven, in DER, and its contents.
-fn proven(stream: &TlsStream<TcpStream>) -> Option<(Bytes, Leaf)> {
+fn peer_leaf_certificate(stream: &TlsStream<TcpStream>) -> Option<(Bytes, LeafCertificate)> {
     let leaf = Bytes::copy_from_slice(stream.get_ref().1.peer_certificates()?.first()?);
-    let facts = read_leaf(&leaf)?;
-    Some((leaf, facts))
+    let cert_info = parse_leaf_certificate(&leaf)?;
+    Some((leaf, cert_info))
 }
 
-async fn shake(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<TlsStream<TcpStream>> {
+async fn accept_tls(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<TlsStream<TcpStream>> {
     stream.set_nodelay(true)?;
-    TlsAcceptor::from(tls).accept(stream).await.inspect_err(name_mismatch)
+    TlsAcceptor::from(tls).accept(stream).await.inspect_err(log_tls_incompatibility)
 }
 
 /// Logs the two causes that a client's own message does not explain. Each only once, since any stranger can cause them.
-fn name_mismatch(error: &io::Error) {
+fn log_tls_incompatibility(error: &io::Error) {
     use rustls::PeerIncompatible::*;
-    static TOLD: [Once; 2] = [const { Once::new() }; 2];
-    let Some(rustls::Error::PeerIncompatible(why)) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
+    static LOGGED: [Once; 2] = [const { Once::new() }; 2];
+    let Some(rustls::Error::PeerIncompatible(reason)) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
         return;
     };
-    let (once, advice) = match why {
+    let (once, advice) = match reason {
         SupportedVersionsExtensionRequired | Tls12NotOfferedOrEnabled => {
-            (&TOLD[0], "it has no TLS 1.3; for KMIP you can set [kmip] tls12 = true")
+            (&LOGGED[0], "it has no TLS 1.3; for KMIP you can set [kmip] tls12 = true")
         }
         NoSignatureSchemesInCommon => {
-            (&TOLD[1], "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients]")
+            (&LOGGED[1], "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients]")
         }
         _ => return,
     };
@@ -305,38 +311,38 @@ fn name_mismatch(error: &io::Error) {
 }
 
 /// A connection with a proven certificate. It ends when the certificate expires, or its authority is removed.
-pub struct Guest<I> {
+pub struct VerifiedConnection<I> {
     stream: TlsStream<TcpStream>,
-    hold: WriteCoalescer,
+    coalescer: WriteCoalescer,
     info: I,
     chain: ProvenChain,
     expires_at: UnixMs,
     since: Instant,
     listener_config: Arc<ListenerConfig<I>>,
-    _place: ConnectionPermit,
-    _counted: Held,
+    _permit: ConnectionPermit,
+    _counted: GaugeGuard,
 }
 
-impl<I> Guest<I> {
+impl<I> VerifiedConnection<I> {
     fn new(
         stream: TlsStream<TcpStream>,
         listener_config: Arc<ListenerConfig<I>>,
-        place: ConnectionPermit,
+        permit: ConnectionPermit,
         (leaf, chain): (Bytes, ProvenChain),
         expires_at: UnixMs,
-    ) -> Option<Guest<I>> {
+    ) -> Option<VerifiedConnection<I>> {
         let info = (listener_config.admit)(leaf)?;
-        let counted = Held::new(&listener_config.traffic.connections);
+        let counted = GaugeGuard::new(&listener_config.traffic.connections);
         let since = Instant::now();
-        Some(Guest {
+        Some(VerifiedConnection {
             stream,
-            hold: WriteCoalescer::default(),
+            coalescer: WriteCoalescer::default(),
             info,
             chain,
             expires_at,
             since,
             listener_config,
-            _place: place,
+            _permit: permit,
             _counted: counted,
         })
     }
@@ -346,43 +352,43 @@ impl<I> Guest<I> {
     }
 
     /// Why the connection must be closed now, if it must.
-    fn over(&self) -> Option<&'static str> {
+    fn close_reason(&self) -> Option<&'static str> {
         if self.listener_config.clock.now() > self.expires_at {
             return Some("the certificate of this connection has expired");
         }
         if !self.chain.is_trusted() {
             return Some("the authority of this connection's certificate is no longer trusted");
         }
-        if self.since.elapsed() <= Duration::from_millis(PARTING_MS) {
+        if self.since.elapsed() <= Duration::from_millis(CLOSE_GRACE_MS) {
             return None;
         }
-        (self.listener_config.closes)(&self.info)
+        (self.listener_config.close_reason)(&self.info)
     }
 
-    fn waits(&mut self, cx: &mut Context<'_>, bytes: usize) -> bool {
-        self.hold.waits(cx, bytes, &*self.listener_config.more_follows)
+    fn should_delay_write(&mut self, cx: &mut Context<'_>, bytes: usize) -> bool {
+        self.coalescer.should_delay(cx, bytes, &*self.listener_config.more_follows)
     }
 }
 
-impl<I: Clone + Send + Sync + 'static> Connected for Guest<I> {
+impl<I: Clone + Send + Sync + 'static> Connected for VerifiedConnection<I> {
     type ConnectInfo = I;
     fn connect_info(&self) -> I {
         self.info.clone()
     }
 }
 
-impl<I: Unpin> AsyncRead for Guest<I> {
+impl<I: Unpin> AsyncRead for VerifiedConnection<I> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if let Some(why) = self.over() {
-            return Poll::Ready(Err(io::Error::other(why)));
+        if let Some(reason) = self.close_reason() {
+            return Poll::Ready(Err(io::Error::other(reason)));
         }
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
-impl<I: Unpin> AsyncWrite for Guest<I> {
+impl<I: Unpin> AsyncWrite for VerifiedConnection<I> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        if self.waits(cx, buf.len()) {
+        if self.should_delay_write(cx, buf.len()) {
             return Poll::Pending;
         }
         Pin::new(&mut self.stream).poll_write(cx, buf)
@@ -399,7 +405,7 @@ impl<I: Unpin> AsyncWrite for Guest<I> {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         if let [only] = bufs
-            && self.waits(cx, only.len())
+            && self.should_delay_write(cx, only.len())
         {
             return Poll::Pending;
         }

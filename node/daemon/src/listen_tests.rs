@@ -5,7 +5,7 @@ use crate::{
     clock::MachineClock,
     tls::{
         LiveTls,
-        forge::{Authority, Issued, Wish, node_folder},
+        test_certs::{CertificateSpec, IssuedCertificate, TestAuthority, set_up_node_folder},
     },
 };
 use rustls::{ClientConfig, RootCertStore};
@@ -17,13 +17,13 @@ use tokio_rustls::TlsConnector;
 
 /// Responds with the caller's certificate.
 #[derive(Clone)]
-struct Mirror;
+struct CertificateEchoService;
 
-impl tonic::server::NamedService for Mirror {
+impl tonic::server::NamedService for CertificateEchoService {
     const NAME: &'static str = "claviger.test.Mirror";
 }
 
-impl tower::Service<Request> for Mirror {
+impl tower::Service<Request> for CertificateEchoService {
     type Response = Response;
     type Error = std::convert::Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response, Self::Error>> + Send>>;
@@ -34,13 +34,13 @@ impl tower::Service<Request> for Mirror {
 
     fn call(&mut self, request: Request) -> Self::Future {
         let mut grpc = tonic::server::Grpc::new(tonic_prost::ProstCodec::<Bytes, Vec<u8>>::default());
-        Box::pin(async move { Ok(grpc.unary(Mirrored, request).await) })
+        Box::pin(async move { Ok(grpc.unary(CertificateEchoHandler, request).await) })
     }
 }
 
-struct Mirrored;
+struct CertificateEchoHandler;
 
-impl tonic::server::UnaryService<Vec<u8>> for Mirrored {
+impl tonic::server::UnaryService<Vec<u8>> for CertificateEchoHandler {
     type Response = Bytes;
     type Future = std::future::Ready<Result<tonic::Response<Bytes>, tonic::Status>>;
 
@@ -54,44 +54,44 @@ impl tonic::server::UnaryService<Vec<u8>> for Mirrored {
     }
 }
 
-struct House {
+struct TestListener {
     address: SocketAddr,
-    callers: Authority,
+    callers: TestAuthority,
     stop: watch::Sender<bool>,
-    traffic: Traffic,
+    traffic: ListenerMetrics,
     _folder: TempDir,
 }
 
-fn house(handshakes: usize, connections: usize) -> House {
+fn start_listener(handshakes: usize, connections: usize) -> TestListener {
     let folder = tempfile::tempdir().unwrap();
-    let callers = Authority::new();
-    let config = node_folder(folder.path(), 1, &callers, &Authority::new());
+    let callers = TestAuthority::new();
+    let config = set_up_node_folder(folder.path(), 1, &callers, &TestAuthority::new());
     let tls = LiveTls::load(&config, Arc::new(MachineClock)).unwrap();
     let listener = bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = listener.local_addr().unwrap();
-    let limits = Limits { handshakes, connections, ..config.limits };
-    let (clock, traffic) = (Arc::new(MachineClock), Traffic::default());
+    let limits = LimitsSection { handshakes, connections, ..config.limits };
+    let (clock, traffic) = (Arc::new(MachineClock), ListenerMetrics::default());
     let listener_config = ListenerConfig {
         tls,
-        port: Port::Clients,
+        port: ListenerKind::Clients,
         protocol: HTTP2,
         only_while_healthy: None,
         admit: Box::new(Some),
-        closes: Box::new(|_| None),
+        close_reason: Box::new(|_| None),
         more_follows: Box::new(|| false),
         clock,
         limits,
         traffic: traffic.clone(),
     };
     let (stop, stopped) = watch::channel(false);
-    let routes = Routes::new(Mirror);
-    tokio::spawn(serve(listener, listener_config, routes, InFlight::new(64, traffic.clone()), stopped));
-    House { address, callers, stop, traffic, _folder: folder }
+    let routes = Routes::new(CertificateEchoService);
+    tokio::spawn(serve_grpc(listener, listener_config, routes, InFlightLimit::new(64, traffic.clone()), stopped));
+    TestListener { address, callers, stop, traffic, _folder: folder }
 }
 
-impl House {
+impl TestListener {
     /// Waits until the listener's metrics satisfy `counted`.
-    async fn comes_to(&self, counted: impl Fn(&Traffic) -> bool) {
+    async fn wait_for_metrics(&self, counted: impl Fn(&ListenerMetrics) -> bool) {
         let counting = async {
             while !counted(&self.traffic) {
                 tokio::task::yield_now().await;
@@ -100,24 +100,24 @@ impl House {
         tokio::time::timeout(Duration::from_secs(5), counting).await.expect("it is counted");
     }
 
-    fn caller(&self) -> Issued {
+    fn issue_caller_certificate(&self) -> IssuedCertificate {
         let uris = &["spiffe://acme.example/claviger/service/app"];
-        self.callers.issue(&Wish { uris, ed25519: false, expired: false })
+        self.callers.issue(&CertificateSpec { uris, ed25519: false, expired: false })
     }
 
     /// Connects with a certificate and sends one request. None if anything fails.
-    async fn ask(
+    async fn connect_and_call(
         &self,
-        shown: Option<&Issued>,
+        certificate: Option<&IssuedCertificate>,
         versions: &[&'static rustls::SupportedProtocolVersion],
     ) -> Option<Bytes> {
-        let (mut client, _) = self.connect(shown, versions).await?;
-        asked(&mut client).await
+        let (mut client, _) = self.connect(certificate, versions).await?;
+        call_echo(&mut client).await
     }
 
     async fn connect(
         &self,
-        shown: Option<&Issued>,
+        certificate: Option<&IssuedCertificate>,
         versions: &[&'static rustls::SupportedProtocolVersion],
     ) -> Option<(Client, tokio::task::JoinHandle<()>)> {
         let mut roots = RootCertStore::empty();
@@ -125,10 +125,10 @@ impl House {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions).unwrap();
         let builder = builder.with_root_certificates(roots);
-        let mut tls = match shown {
-            Some(shown) => {
-                let key = PrivateKeyDer::from_pem_slice(shown.key.as_bytes()).unwrap();
-                builder.with_client_auth_cert(vec![shown.der.clone().into()], key).unwrap()
+        let mut tls = match certificate {
+            Some(certificate) => {
+                let key = PrivateKeyDer::from_pem_slice(certificate.key.as_bytes()).unwrap();
+                builder.with_client_auth_cert(vec![certificate.der.clone().into()], key).unwrap()
             }
             None => builder.with_no_client_auth(),
         };
@@ -141,22 +141,22 @@ impl House {
         let (sender, connection) = hyper::client::conn::http2::handshake(executor, io).await.ok()?;
         let running = tokio::spawn(async move { _ = connection.await });
         let origin = "https://localhost".parse().unwrap();
-        Some((tonic::client::Grpc::with_origin(Sender(sender), origin), running))
+        Some((tonic::client::Grpc::with_origin(Http2Sender(sender), origin), running))
     }
 }
 
-async fn asked(client: &mut Client) -> Option<Bytes> {
+async fn call_echo(client: &mut Client) -> Option<Bytes> {
     client.ready().await.ok()?;
     let path = tonic::codegen::http::uri::PathAndQuery::from_static("/claviger.test.Mirror/Look");
     let codec = tonic_prost::ProstCodec::<Vec<u8>, Bytes>::default();
     Some(client.unary(tonic::Request::new(Vec::new()), path, codec).await.ok()?.into_inner())
 }
 
-type Client = tonic::client::Grpc<Sender>;
+type Client = tonic::client::Grpc<Http2Sender>;
 
-struct Sender(hyper::client::conn::http2::SendRequest<tonic::body::Body>);
+struct Http2Sender(hyper::client::conn::http2::SendRequest<tonic::body::Body>);
 
-impl tower::Service<Request> for Sender {
+impl tower::Service<Request> for Http2Sender {
     type Response = tonic::codegen::http::Response<hyper::body::Incoming>;
     type Error = hyper::Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, hyper::Error>> + Send>>;
@@ -176,15 +176,15 @@ async fn a_good_caller_is_answered_within_two_seconds_among_4000_half_open_conne
     let files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let all = rustix::process::Rlimit { current: files.maximum, maximum: files.maximum };
     rustix::process::setrlimit(rustix::process::Resource::Nofile, all).unwrap();
-    let house = house(1_024, 4_096);
-    let caller = house.caller();
+    let server = start_listener(1_024, 4_096);
+    let caller = server.issue_caller_certificate();
     let mut half_open = Vec::new();
     for n in 0..4_000 {
-        half_open.push(TcpStream::connect(house.address).await.unwrap());
+        half_open.push(TcpStream::connect(server.address).await.unwrap());
         if n % 1_000 == 999 {
             let begun = Instant::now();
-            let told = house.ask(Some(&caller), TLS13).await;
-            assert_eq!(told.as_deref(), Some(&caller.der[..]), "after {n}");
+            let response = server.connect_and_call(Some(&caller), TLS13).await;
+            assert_eq!(response.as_deref(), Some(&caller.der[..]), "after {n}");
             assert!(begun.elapsed() < Duration::from_secs(2), "after {n}: {:?}", begun.elapsed());
         }
     }
@@ -192,34 +192,34 @@ async fn a_good_caller_is_answered_within_two_seconds_among_4000_half_open_conne
 
 #[tokio::test]
 async fn refuses_strangers_and_answers_the_next_good_caller() {
-    let house = house(16, 16);
-    let caller = house.caller();
-    let foreign = Authority::new().issue(&Wish { uris: &[], ed25519: true, expired: false });
-    let expired = house.callers.issue(&Wish { uris: &[], ed25519: true, expired: true });
-    assert_eq!(house.ask(None, TLS13).await, None, "no certificate");
-    assert_eq!(house.ask(Some(&foreign), TLS13).await, None, "a foreign authority");
-    assert_eq!(house.ask(Some(&expired), TLS13).await, None, "expired");
-    assert_eq!(house.ask(Some(&caller), TLS12).await, None, "TLS 1.2");
-    let told = house.ask(Some(&caller), TLS13).await;
-    assert_eq!(told.as_deref(), Some(&caller.der[..]));
-    house.comes_to(|t| (t.handshakes_failed.get(), t.connections_refused.get()) == (4, 0)).await;
+    let server = start_listener(16, 16);
+    let caller = server.issue_caller_certificate();
+    let foreign = TestAuthority::new().issue(&CertificateSpec { uris: &[], ed25519: true, expired: false });
+    let expired = server.callers.issue(&CertificateSpec { uris: &[], ed25519: true, expired: true });
+    assert_eq!(server.connect_and_call(None, TLS13).await, None, "no certificate");
+    assert_eq!(server.connect_and_call(Some(&foreign), TLS13).await, None, "a foreign authority");
+    assert_eq!(server.connect_and_call(Some(&expired), TLS13).await, None, "expired");
+    assert_eq!(server.connect_and_call(Some(&caller), TLS12).await, None, "TLS 1.2");
+    let response = server.connect_and_call(Some(&caller), TLS13).await;
+    assert_eq!(response.as_deref(), Some(&caller.der[..]));
+    server.wait_for_metrics(|t| (t.handshakes_failed.get(), t.connections_refused.get()) == (4, 0)).await;
 }
 
 #[tokio::test]
-async fn refuses_connections_over_the_limit_and_gives_places_free() {
-    let house = house(16, 2);
-    let (caller, other) = (house.caller(), house.caller());
-    let mut first = house.connect(Some(&caller), TLS13).await.unwrap();
-    assert_eq!(house.ask(Some(&caller), TLS13).await, None, "the other half is for other certificates");
-    let mut second = house.connect(Some(&other), TLS13).await.unwrap();
-    assert!(asked(&mut first.0).await.is_some() && asked(&mut second.0).await.is_some());
-    assert_eq!(house.ask(Some(&caller), TLS13).await, None);
-    assert!(asked(&mut first.0).await.is_some(), "admitted connections stay open");
-    house.comes_to(|t| (t.connections.get(), t.connections_refused.get()) == (2, 2)).await;
+async fn refuses_connections_over_the_limit_until_one_closes() {
+    let server = start_listener(16, 2);
+    let (caller, other) = (server.issue_caller_certificate(), server.issue_caller_certificate());
+    let mut first = server.connect(Some(&caller), TLS13).await.unwrap();
+    assert_eq!(server.connect_and_call(Some(&caller), TLS13).await, None, "the other half is for other certificates");
+    let mut second = server.connect(Some(&other), TLS13).await.unwrap();
+    assert!(call_echo(&mut first.0).await.is_some() && call_echo(&mut second.0).await.is_some());
+    assert_eq!(server.connect_and_call(Some(&caller), TLS13).await, None);
+    assert!(call_echo(&mut first.0).await.is_some(), "admitted connections stay open");
+    server.wait_for_metrics(|t| (t.connections.get(), t.connections_refused.get()) == (2, 2)).await;
     drop(first);
-    house.comes_to(|t| t.connections.get() == 1).await;
+    server.wait_for_metrics(|t| t.connections.get() == 1).await;
     let again = async {
-        while house.ask(Some(&caller), TLS13).await.is_none() {
+        while server.connect_and_call(Some(&caller), TLS13).await.is_none() {
             tokio::task::yield_now().await;
         }
     };
@@ -227,10 +227,10 @@ async fn refuses_connections_over_the_limit_and_gives_places_free() {
 }
 
 #[tokio::test]
-async fn a_handshake_that_stands_still_is_dropped() {
-    let house = house(16, 16);
+async fn stalled_handshake_is_dropped() {
+    let server = start_listener(16, 16);
     tokio::time::pause();
-    let mut silent = TcpStream::connect(house.address).await.unwrap();
+    let mut silent = TcpStream::connect(server.address).await.unwrap();
     // Paused time advances by itself while all tasks wait: here to the handshake's deadline.
     let begun = tokio::time::Instant::now();
     let end = tokio::io::AsyncReadExt::read(&mut silent, &mut [0; 1]).await;
@@ -239,24 +239,25 @@ async fn a_handshake_that_stands_still_is_dropped() {
 }
 
 #[tokio::test]
-async fn the_oldest_handshake_gives_way() {
-    let house = house(2, 16);
-    let mut oldest = TcpStream::connect(house.address).await.unwrap();
-    let _others = [TcpStream::connect(house.address).await.unwrap(), TcpStream::connect(house.address).await.unwrap()];
+async fn oldest_handshake_is_evicted_at_the_limit() {
+    let server = start_listener(2, 16);
+    let mut oldest = TcpStream::connect(server.address).await.unwrap();
+    let _others =
+        [TcpStream::connect(server.address).await.unwrap(), TcpStream::connect(server.address).await.unwrap()];
     let mut nothing = [0; 1];
     let end = tokio::time::timeout(Duration::from_secs(2), tokio::io::AsyncReadExt::read(&mut oldest, &mut nothing));
     assert!(matches!(end.await.expect("dropped long before its deadline"), Ok(0) | Err(_)));
-    house.comes_to(|t| t.handshakes_failed.get() == 1).await;
+    server.wait_for_metrics(|t| t.handshakes_failed.get() == 1).await;
 }
 
 /// A clock that a test sets.
-struct Set(std::sync::atomic::AtomicU64);
+struct FixedTimeClock(std::sync::atomic::AtomicU64);
 
-impl Clock for Set {
+impl Clock for FixedTimeClock {
     fn now(&self) -> UnixMs {
         UnixMs(self.0.load(std::sync::atomic::Ordering::SeqCst))
     }
-    fn awake_and_asleep(&self) -> Duration {
+    fn boottime(&self) -> Duration {
         Duration::ZERO
     }
 }
@@ -264,41 +265,47 @@ impl Clock for Set {
 #[tokio::test]
 async fn refuses_a_connection_whose_certificate_has_expired_since() {
     let folder = tempfile::tempdir().unwrap();
-    let callers = Authority::new();
-    let config = node_folder(folder.path(), 1, &callers, &Authority::new());
+    let callers = TestAuthority::new();
+    let config = set_up_node_folder(folder.path(), 1, &callers, &TestAuthority::new());
     let tls = LiveTls::load(&config, Arc::new(MachineClock)).unwrap();
     let listener = bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = listener.local_addr().unwrap();
-    let clock = Arc::new(Set(MachineClock.now().0.into()));
+    let clock = Arc::new(FixedTimeClock(MachineClock.now().0.into()));
     let limits = config.limits;
     let listener_config = ListenerConfig {
         tls,
-        port: Port::Clients,
+        port: ListenerKind::Clients,
         protocol: HTTP2,
         only_while_healthy: None,
         admit: Box::new(Some),
-        closes: Box::new(|_| None),
+        close_reason: Box::new(|_| None),
         more_follows: Box::new(|| false),
         clock: clock.clone(),
         limits,
-        traffic: Traffic::default(),
+        traffic: ListenerMetrics::default(),
     };
     let (stop, stopped) = watch::channel(false);
-    let routes = Routes::new(Mirror);
-    tokio::spawn(serve(listener, listener_config, routes, InFlight::new(64, Traffic::default()), stopped));
-    let house = House { address, callers, stop, traffic: Traffic::default(), _folder: folder };
-    let caller = house.caller();
-    let (mut client, _running) = house.connect(Some(&caller), TLS13).await.unwrap();
-    assert!(asked(&mut client).await.is_some());
+    let routes = Routes::new(CertificateEchoService);
+    tokio::spawn(serve_grpc(
+        listener,
+        listener_config,
+        routes,
+        InFlightLimit::new(64, ListenerMetrics::default()),
+        stopped,
+    ));
+    let server = TestListener { address, callers, stop, traffic: ListenerMetrics::default(), _folder: folder };
+    let caller = server.issue_caller_certificate();
+    let (mut client, _running) = server.connect(Some(&caller), TLS13).await.unwrap();
+    assert!(call_echo(&mut client).await.is_some());
     clock.0.store(u64::MAX, std::sync::atomic::Ordering::SeqCst);
-    assert_eq!(asked(&mut client).await, None);
+    assert_eq!(call_echo(&mut client).await, None);
 }
 
 #[tokio::test]
-async fn the_connection_of_who_has_left_is_closed_when_they_were_told() {
+async fn connection_of_a_removed_peer_closes_after_the_grace_period() {
     let folder = tempfile::tempdir().unwrap();
-    let callers = Authority::new();
-    let config = node_folder(folder.path(), 1, &callers, &Authority::new());
+    let callers = TestAuthority::new();
+    let config = set_up_node_folder(folder.path(), 1, &callers, &TestAuthority::new());
     let tls = LiveTls::load(&config, Arc::new(MachineClock)).unwrap();
     let listener = bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = listener.local_addr().unwrap();
@@ -306,37 +313,43 @@ async fn the_connection_of_who_has_left_is_closed_when_they_were_told() {
     let still = member.clone();
     let listener_config = ListenerConfig {
         tls,
-        port: Port::Clients,
+        port: ListenerKind::Clients,
         protocol: HTTP2,
         only_while_healthy: None,
         admit: Box::new(Some),
-        closes: Box::new(move |_| (!still.load(Ordering::SeqCst)).then_some("it has left")),
+        close_reason: Box::new(move |_| (!still.load(Ordering::SeqCst)).then_some("it has left")),
         more_follows: Box::new(|| false),
         clock: Arc::new(MachineClock),
         limits: config.limits,
-        traffic: Traffic::default(),
+        traffic: ListenerMetrics::default(),
     };
     let (stop, stopped) = watch::channel(false);
-    let routes = Routes::new(Mirror);
-    tokio::spawn(serve(listener, listener_config, routes, InFlight::new(64, Traffic::default()), stopped));
-    let house = House { address, callers, stop, traffic: Traffic::default(), _folder: folder };
-    let caller = house.caller();
-    let (mut client, _running) = house.connect(Some(&caller), TLS13).await.unwrap();
-    assert!(asked(&mut client).await.is_some());
+    let routes = Routes::new(CertificateEchoService);
+    tokio::spawn(serve_grpc(
+        listener,
+        listener_config,
+        routes,
+        InFlightLimit::new(64, ListenerMetrics::default()),
+        stopped,
+    ));
+    let server = TestListener { address, callers, stop, traffic: ListenerMetrics::default(), _folder: folder };
+    let caller = server.issue_caller_certificate();
+    let (mut client, _running) = server.connect(Some(&caller), TLS13).await.unwrap();
+    assert!(call_echo(&mut client).await.is_some());
     member.store(false, Ordering::SeqCst);
-    assert!(asked(&mut client).await.is_some(), "long enough to be told why");
+    assert!(call_echo(&mut client).await.is_some(), "long enough to be told why");
     tokio::time::pause();
-    tokio::time::advance(Duration::from_millis(PARTING_MS + 1)).await;
+    tokio::time::advance(Duration::from_millis(CLOSE_GRACE_MS + 1)).await;
     tokio::time::resume();
-    assert_eq!(asked(&mut client).await, None);
+    assert_eq!(call_echo(&mut client).await, None);
 }
 
 #[tokio::test]
 async fn a_stop_ends_the_listener() {
-    let house = house(16, 16);
-    let caller = house.caller();
-    assert!(house.ask(Some(&caller), TLS13).await.is_some());
-    house.stop.send(true).unwrap();
-    let gone = async { while house.ask(Some(&caller), TLS13).await.is_some() {} };
+    let server = start_listener(16, 16);
+    let caller = server.issue_caller_certificate();
+    assert!(server.connect_and_call(Some(&caller), TLS13).await.is_some());
+    server.stop.send(true).unwrap();
+    let gone = async { while server.connect_and_call(Some(&caller), TLS13).await.is_some() {} };
     tokio::time::timeout(Duration::from_secs(5), gone).await.unwrap();
 }

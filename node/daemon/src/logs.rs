@@ -1,11 +1,11 @@
 //! The log of the process: structured lines on standard error, as text or JSON.
 
-use crate::config::{Log, LogFormat};
+use crate::config::{LogFormat, LogSection};
 use std::io::{IsTerminal, stderr};
 use tracing_subscriber::EnvFilter;
 
 /// Must be called once.
-pub fn start(log: &Log) {
+pub fn init_logging(log: &LogSection) {
     // At `debug`, these libraries log every frame, which may contain a secret: they stay at `warn`. openraft warns of
     // every heartbeat that fails or is slow; `discovery.rs` reports once which nodes do not answer.
     let filter =

@@ -2,11 +2,11 @@
 //! limit until the last byte was sent.
 
 use crate::{
-    body_limit::{Counted, SHORT_BYTES},
+    body_limit::{ByteReservation, SHORT_BYTES},
     in_flight::RequestPermit,
 };
 use bytes::Bytes;
-use claviger_server::{Sending, Sent, Unread};
+use claviger_server::{SendGuard, SendKind, SendTracker};
 use hyper::body::{Body, Frame, SizeHint};
 use std::{
     pin::Pin,
@@ -20,62 +20,62 @@ use tonic::{Status, codegen::http::HeaderMap};
 const PIECE_BYTES: usize = SHORT_BYTES;
 
 /// The permits and reservations that a call holds until its response was sent.
-pub struct Held {
-    pub _place: RequestPermit,
-    pub message: Arc<Counted>,
-    pub answer: Counted,
+pub struct CallResources {
+    pub _permit: RequestPermit,
+    pub message: Arc<ByteReservation>,
+    pub answer: ByteReservation,
     /// Tracks what this connection's other end has not read yet.
-    pub unread: Arc<Unread>,
-    pub sent: Sent,
+    pub unread: Arc<SendTracker>,
+    pub sent: SendKind,
 }
 
-pub struct Outgoing {
+pub struct OutgoingBody {
     body: tonic::body::Body,
     /// Produced, but not handed to HTTP/2 yet.
     rest: Bytes,
-    held: Arc<Held>,
+    held: Arc<CallResources>,
     refused: bool,
 }
 
 /// HTTP/2 drops these bytes after sending them, or when the connection ends.
-struct Piece {
+struct BodyPiece {
     bytes: Bytes,
-    _sending: Sending,
-    _held: Arc<Held>,
+    _sending: SendGuard,
+    _held: Arc<CallResources>,
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for BodyPiece {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Outgoing {
-    pub fn new(body: tonic::body::Body, held: Held) -> Self {
-        Outgoing { body, rest: Bytes::new(), held: Arc::new(held), refused: false }
+impl OutgoingBody {
+    pub fn new(body: tonic::body::Body, held: CallResources) -> Self {
+        OutgoingBody { body, rest: Bytes::new(), held: Arc::new(held), refused: false }
     }
 
-    fn piece(&mut self) -> Frame<Bytes> {
+    fn next_piece(&mut self) -> Frame<Bytes> {
         let bytes = self.rest.split_to(self.rest.len().min(PIECE_BYTES));
-        let sending = self.held.unread.begin(self.held.sent);
-        Frame::data(Bytes::from_owner(Piece { bytes, _sending: sending, _held: self.held.clone() }))
+        let sending = self.held.unread.begin_send(self.held.sent);
+        Frame::data(Bytes::from_owner(BodyPiece { bytes, _sending: sending, _held: self.held.clone() }))
     }
 
     /// Accepts a produced frame. A long answer to a short message needs room under the limit; otherwise the caller gets
     /// an error.
-    fn takes(&mut self, made: Bytes) -> Frame<Bytes> {
-        let Held { message, answer, sent, .. } = &*self.held;
-        let needs_room = made.len() > SHORT_BYTES && *sent == Sent::Answer && !message.is_long();
-        if needs_room && !answer.grows_to(made.len()) {
+    fn accept_data(&mut self, data: Bytes) -> Frame<Bytes> {
+        let CallResources { message, answer, sent, .. } = &*self.held;
+        let needs_room = data.len() > SHORT_BYTES && *sent == SendKind::Response && !message.is_long();
+        if needs_room && !answer.grow_to(data.len()) {
             self.refused = true;
-            return Frame::trailers(too_many());
+            return Frame::trailers(resource_exhausted_trailers());
         }
-        self.rest = made;
-        self.piece()
+        self.rest = data;
+        self.next_piece()
     }
 }
 
-fn too_many() -> HeaderMap {
+fn resource_exhausted_trailers() -> HeaderMap {
     let mut trailers = HeaderMap::new();
     let status = Status::resource_exhausted(
         "too many long answers of this node have not been read yet; read them, then try again",
@@ -84,18 +84,20 @@ fn too_many() -> HeaderMap {
     trailers
 }
 
-impl Body for Outgoing {
+impl Body for OutgoingBody {
     type Data = Bytes;
     type Error = Status;
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if !self.rest.is_empty() {
-            return Poll::Ready(Some(Ok(self.piece())));
+            return Poll::Ready(Some(Ok(self.next_piece())));
         }
         if self.refused {
             return Poll::Ready(None);
         }
-        let made = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        Poll::Ready(made.map(|frame| Ok(frame?.into_data().map_or_else(|other| other, |made| self.takes(made)))))
+        let polled = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        Poll::Ready(
+            polled.map(|frame| Ok(frame?.into_data().map_or_else(|other| other, |data| self.accept_data(data)))),
+        )
     }
     fn is_end_stream(&self) -> bool {
         self.refused || (self.rest.is_empty() && self.body.is_end_stream())

@@ -2,9 +2,9 @@
 //! proven.
 
 use crate::{
-    in_flight::{InFlight, RequestPermit},
-    line::{self, Incoming},
-    listen::{Guest, ListenerConfig, Stop, admitted, stopped},
+    in_flight::{InFlightLimit, RequestPermit},
+    listen::{ListenerConfig, StopSignal, VerifiedConnection, spawn_acceptor, wait_for_stop},
+    peer_framing::{self, FrameReader},
 };
 use bytes::{Bytes, BytesMut};
 use claviger_core::name::Digest;
@@ -32,7 +32,7 @@ const REASON_BYTES_MAX: usize = 1_024;
 /// one frees its permit at once, so that a peer that reads no answers cannot block others.
 const SHORT_BYTES_MAX: usize = 4 << 10;
 /// A connection is dropped if the peer reads nothing of an answer for this time, in milliseconds.
-const TAKES_MS_MAX: u64 = line::KEEP_ALIVE_MS + line::KEEP_ALIVE_ANSWER_MS_MAX;
+const WRITE_STALL_MS_MAX: u64 = peer_framing::KEEP_ALIVE_MS + peer_framing::KEEP_ALIVE_ANSWER_MS_MAX;
 /// A connection without requests and answers is dropped after this time, in milliseconds: a living peer would have sent
 /// a ping.
 const SILENCE_MS_MAX: u64 = 30_000;
@@ -42,74 +42,74 @@ pub async fn serve(
     listener: TcpListener,
     listener_config: ListenerConfig<PeerCertificate>,
     node: SharedListener,
-    bound: InFlight,
-    stop: Stop,
+    in_flight: InFlightLimit,
+    stop: StopSignal,
 ) {
-    let most = listener_config.limits.streams_per_connection as usize;
-    let (mut guests, accepting) = admitted(listener, listener_config, stop.clone());
-    let (mut lines, mut end) = (JoinSet::new(), pin!(stopped(stop.clone())));
+    let frames_max = listener_config.limits.streams_per_connection as usize;
+    let (mut verified_rx, accepting) = spawn_acceptor(listener, listener_config, stop.clone());
+    let (mut handlers, mut end) = (JoinSet::new(), pin!(wait_for_stop(stop.clone())));
     loop {
         tokio::select! {
             biased;
             () = &mut end => break,
-            Some(_) = lines.join_next() => {}
-            Some(guest) = guests.recv() => {
-                let line = Line { node: node.clone(), bound: bound.clone(), most, stop: stop.clone() };
-                lines.spawn(line.answer(guest));
+            Some(_) = handlers.join_next() => {}
+            Some(connection) = verified_rx.recv() => {
+                let handler = PeerHandler { node: node.clone(), in_flight: in_flight.clone(), frames_max, stop: stop.clone() };
+                handlers.spawn(handler.serve_connection(connection));
             }
         }
     }
     accepting.abort();
-    while lines.join_next().await.is_some() {}
+    while handlers.join_next().await.is_some() {}
 }
 
 /// An answer, with its permit if it keeps that until it is written.
-struct Answered {
+struct QueuedReply {
     reply: Reply,
-    place: Option<RequestPermit>,
+    permit: Option<RequestPermit>,
 }
 
 /// Handles the connection of one peer.
-struct Line {
+struct PeerHandler {
     node: SharedListener,
-    bound: InFlight,
+    in_flight: InFlightLimit,
     /// The maximum number of frames in flight at once.
-    most: usize,
-    stop: Stop,
+    frames_max: usize,
+    stop: StopSignal,
 }
 
-impl Line {
+impl PeerHandler {
     /// Ends with the connection, or after a stop as soon as everything is answered.
-    async fn answer(self, guest: Guest<PeerCertificate>) {
-        let from = *guest.info();
-        let (asks, mut out) = line::split(guest);
-        let (answers, mut answered) = mpsc::channel(line::WAITING_MAX);
-        let taking = Taking::default();
-        let message = |Answered { reply, place }| Some((reply, (place, taking.begins())));
-        let writing = line::write(&mut out, &mut answered, message, || taking.goes_on());
-        if let Err(why) = tokio::try_join!(self.hear_all(from, asks, answers, &taking), writing) {
-            tracing::debug!(peer = from.claims.0, %why, "a peer's connection ended");
+    async fn serve_connection(self, connection: VerifiedConnection<PeerCertificate>) {
+        let from = *connection.info();
+        let (requests, mut out) = peer_framing::split_stream(connection);
+        let (answers, mut answered) = mpsc::channel(peer_framing::QUEUED_MESSAGES_MAX);
+        let progress = WriteProgress::default();
+        let message = |QueuedReply { reply, permit }| Some((reply, (permit, progress.begin_write())));
+        let writing = peer_framing::write_messages(&mut out, &mut answered, message, || progress.record_progress());
+        if let Err(why) = tokio::try_join!(self.read_and_handle_requests(from, requests, answers, &progress), writing) {
+            tracing::debug!(peer = from.claimed_id.0, %why, "a peer's connection ended");
         }
     }
 
     /// Frames under way are dropped when the connection breaks.
-    async fn hear_all(
+    async fn read_and_handle_requests(
         &self,
         from: PeerCertificate,
-        mut asks: Incoming<Guest<PeerCertificate>>,
-        answers: mpsc::Sender<Answered>,
-        taking: &Taking,
+        mut requests: FrameReader<VerifiedConnection<PeerCertificate>>,
+        answers: mpsc::Sender<QueuedReply>,
+        progress: &WriteProgress,
     ) -> io::Result<()> {
-        let (mut hearing, mut stops) = (FuturesUnordered::new(), pin!(stopped(self.stop.clone())));
+        let (mut handling, mut stops) = (FuturesUnordered::new(), pin!(wait_for_stop(self.stop.clone())));
         let (mut done, mut last, mut stopping) = (VecDeque::new(), Instant::now(), false);
-        let mut look = interval(Duration::from_millis(line::LOOK_MS));
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while !(stopping && hearing.is_empty() && done.is_empty()) {
+        let mut ticker = interval(Duration::from_millis(peer_framing::LIVENESS_CHECK_MS));
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while !(stopping && handling.is_empty() && done.is_empty()) {
             tokio::select! {
                 biased;
                 // First in order: a peer that sends without pause must not keep the node from stopping.
                 () = &mut stops, if !stopping => stopping = true,
-                Some(answered) = hearing.next() => done.push_back(answered),
+                Some(answered) = handling.next() => done.push_back(answered),
                 room = answers.reserve(), if !done.is_empty() => {
                     last = Instant::now();
                     let room = room.map_err(|_| io::ErrorKind::BrokenPipe)?;
@@ -117,42 +117,52 @@ impl Line {
                         room.send(answered);
                     }
                 }
-                req = asks.next(), if !stopping && hearing.len() + done.len() < self.most => {
+                req = requests.next(), if !stopping && handling.len() + done.len() < self.frames_max => {
                     last = Instant::now();
-                    hearing.push(self.handle(from, read(req)?));
+                    handling.push(self.handle_request(from, decode_request(req)?));
                 }
-                _ = look.tick() => {
-                    taking.look()?;
-                    still_there(last, hearing.is_empty())?;
+                _ = ticker.tick() => {
+                    progress.check_not_stalled()?;
+                    check_idle_timeout(last, handling.is_empty())?;
                 }
             }
         }
         Ok(())
     }
 
-    async fn handle(&self, from: PeerCertificate, Ask { call, kind, within_ms, body }: Ask) -> Answered {
-        let answered = |result, place| Answered { reply: Reply { call, result }, place };
-        if kind == line::PING {
+    async fn handle_request(&self, from: PeerCertificate, Ask { call, kind, within_ms, body }: Ask) -> QueuedReply {
+        let answered = |result, permit| QueuedReply { reply: Reply { call, result }, permit };
+        if kind == peer_framing::PING {
             return answered(Some(WireResult::Body(Bytes::new())), None);
         }
-        let place = self.bound.enter(Digest(from.key.0));
-        let result = if place.is_some() { self.judge(from, kind, within_ms, body).await } else { Some(full()) };
+        let permit = self.in_flight.try_acquire(Digest(from.key.0));
+        let result = if permit.is_some() {
+            self.dispatch_to_node(from, kind, within_ms, body).await
+        } else {
+            Some(too_many_requests_refusal())
+        };
         let long = matches!(&result, Some(WireResult::Body(body)) if body.len() > SHORT_BYTES_MAX);
-        answered(result, place.filter(|_| long))
+        answered(result, permit.filter(|_| long))
     }
 
     /// None if the peer no longer waits for the answer.
-    async fn judge(&self, from: PeerCertificate, kind: u32, within_ms: u32, body: Bytes) -> Option<WireResult> {
+    async fn dispatch_to_node(
+        &self,
+        from: PeerCertificate,
+        kind: u32,
+        within_ms: u32,
+        body: Bytes,
+    ) -> Option<WireResult> {
         let Some(kind) = FrameKind::from_number(kind) else {
             return Some(WireResult::Refused("this release does not know this kind of frame".into()));
         };
         let limit = Duration::from_millis(u64::from(within_ms).min(PEER_CALL_MS_MAX));
-        let heard = timeout(limit, self.node.handle(from, Frame { kind, body })).await.ok()?;
-        Some(match heard {
+        let result = timeout(limit, self.node.handle(from, Frame { kind, body })).await.ok()?;
+        Some(match result {
             // A longer answer would end the connection, and with it other calls.
             Ok(body) if body.len() > FRAME_BYTES_MAX => WireResult::Refused("the answer is too long".into()),
             Ok(body) => WireResult::Body(body),
-            Err(why) => WireResult::Refused(why.chars().take(REASON_BYTES_MAX / char::MAX.len_utf8()).collect()),
+            Err(reason) => WireResult::Refused(reason.chars().take(REASON_BYTES_MAX / char::MAX.len_utf8()).collect()),
         })
     }
 }
@@ -160,50 +170,51 @@ impl Line {
 /// The time since which the peer has read nothing of the answer that is being written. None if nothing is being
 /// written.
 #[derive(Default)]
-struct Taking(Mutex<Option<Instant>>);
+struct WriteProgress(Mutex<Option<Instant>>);
 
-impl Taking {
+impl WriteProgress {
     /// Marks a write as in progress until the returned guard is dropped.
-    fn begins(&self) -> Written<'_> {
-        self.goes_on();
-        Written(self)
+    fn begin_write(&self) -> WriteGuard<'_> {
+        self.record_progress();
+        WriteGuard(self)
     }
 
-    fn goes_on(&self) {
-        *self.since() = Some(Instant::now());
+    fn record_progress(&self) {
+        *self.lock_last_progress() = Some(Instant::now());
     }
 
-    fn look(&self) -> io::Result<()> {
-        let stuck = self.since().is_some_and(|since| since.elapsed() > Duration::from_millis(TAKES_MS_MAX));
+    fn check_not_stalled(&self) -> io::Result<()> {
+        let stuck =
+            self.lock_last_progress().is_some_and(|since| since.elapsed() > Duration::from_millis(WRITE_STALL_MS_MAX));
         if stuck { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
     }
 
-    fn since(&self) -> MutexGuard<'_, Option<Instant>> {
+    fn lock_last_progress(&self) -> MutexGuard<'_, Option<Instant>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// An answer that is being written.
-struct Written<'a>(&'a Taking);
+struct WriteGuard<'a>(&'a WriteProgress);
 
-impl Drop for Written<'_> {
+impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
-        *self.0.since() = None;
+        *self.0.lock_last_progress() = None;
     }
 }
 
-fn full() -> WireResult {
+fn too_many_requests_refusal() -> WireResult {
     WireResult::Refused("this node is handling too many requests; try again".into())
 }
 
 /// An invalid message ends the connection: the next message may not begin where it seems to.
-fn read(req: Option<io::Result<BytesMut>>) -> io::Result<Ask> {
+fn decode_request(req: Option<io::Result<BytesMut>>) -> io::Result<Ask> {
     let req = req.ok_or(io::ErrorKind::UnexpectedEof)??;
     Ask::decode(req.freeze()).map_err(io::Error::other)
 }
 
 /// Fails after a long silence, but only if no frame is under way.
-fn still_there(last: Instant, idle: bool) -> io::Result<()> {
+fn check_idle_timeout(last: Instant, idle: bool) -> io::Result<()> {
     let silent = idle && last.elapsed() > Duration::from_millis(SILENCE_MS_MAX);
     if silent { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
 }
@@ -211,56 +222,57 @@ fn still_there(last: Instant, idle: bool) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::traffic::Traffic;
+    use crate::traffic::ListenerMetrics;
     use claviger_core::name::{NodeId, VerifyingKey};
-    use claviger_env::{disk::BoxFuture, network::Listener};
+    use claviger_env::{disk::BoxFuture, network::PeerListener};
     use std::sync::Arc;
     use tokio::{sync::watch, time::advance};
 
     /// Answers with the frame's own body.
-    struct Echo;
+    struct BodyEchoListener;
 
-    impl Listener for Echo {
+    impl PeerListener for BodyEchoListener {
         fn handle(&self, _: PeerCertificate, frame: Frame) -> BoxFuture<'static, Result<Bytes, String>> {
             Box::pin(async move { Ok(frame.body) })
         }
     }
 
     #[tokio::test]
-    async fn only_a_long_answer_keeps_its_place_until_it_is_written() {
-        let bound = InFlight::new(1, Traffic::default());
+    async fn only_a_long_answer_keeps_its_permit_until_it_is_written() {
+        let in_flight = InFlightLimit::new(1, ListenerMetrics::default());
         let (_running, stop) = watch::channel(false);
-        let line = Line { node: Arc::new(Echo), bound: bound.clone(), most: 1, stop };
-        let from = PeerCertificate { key: VerifyingKey([1; 32]), claims: NodeId(1) };
+        let handler =
+            PeerHandler { node: Arc::new(BodyEchoListener), in_flight: in_flight.clone(), frames_max: 1, stop };
+        let from = PeerCertificate { key: VerifyingKey([1; 32]), claimed_id: NodeId(1) };
         let req =
             |bytes: usize| Ask { call: 1, kind: FrameKind::Raft as u32, within_ms: 1_000, body: vec![7; bytes].into() };
-        let short = line.handle(from, req(SHORT_BYTES_MAX)).await;
-        let enter = |key: u8| bound.enter(Digest([key; 32]));
+        let short = handler.handle_request(from, req(SHORT_BYTES_MAX)).await;
+        let enter = |key: u8| in_flight.try_acquire(Digest([key; 32]));
         assert!(enter(1).is_some(), "an unread short answer holds no permit");
-        let long = line.handle(from, req(SHORT_BYTES_MAX + 1)).await;
+        let long = handler.handle_request(from, req(SHORT_BYTES_MAX + 1)).await;
         assert!(enter(1).is_none());
         assert!(enter(2).is_some(), "a node always gets its first permit");
-        let turned_away = line.handle(from, req(1)).await;
-        assert!(matches!(turned_away.reply.result, Some(WireResult::Refused(why)) if why.contains("too many")));
+        let turned_away = handler.handle_request(from, req(1)).await;
+        assert!(matches!(turned_away.reply.result, Some(WireResult::Refused(reason)) if reason.contains("too many")));
         assert!(matches!(short.reply.result, Some(WireResult::Body(_))));
         drop(long);
         assert!(enter(1).is_some());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_takes_nothing_of_an_answer_is_given_up() {
-        let (taking, almost) = (Taking::default(), Duration::from_millis(TAKES_MS_MAX));
+    async fn write_times_out_if_the_peer_reads_nothing() {
+        let (progress, almost) = (WriteProgress::default(), Duration::from_millis(WRITE_STALL_MS_MAX));
         advance(2 * almost).await;
-        assert!(taking.look().is_ok(), "nothing is written");
-        let written = taking.begins();
+        assert!(progress.check_not_stalled().is_ok(), "nothing is written");
+        let written = progress.begin_write();
         advance(almost).await;
-        assert!(taking.look().is_ok());
-        taking.goes_on();
+        assert!(progress.check_not_stalled().is_ok());
+        progress.record_progress();
         advance(almost).await;
-        assert!(taking.look().is_ok(), "the peer has read something");
+        assert!(progress.check_not_stalled().is_ok(), "the peer has read something");
         advance(Duration::from_millis(1)).await;
-        assert!(taking.look().is_err());
+        assert!(progress.check_not_stalled().is_err());
         drop(written);
-        assert!(taking.look().is_ok(), "all of it is written");
+        assert!(progress.check_not_stalled().is_ok(), "all of it is written");
     }
 }

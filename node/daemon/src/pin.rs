@@ -1,11 +1,11 @@
 //! The PIN of the node's HSM. A PIN that the token has refused is not tried again, not even after a restart: a few
 //! wrong attempts lock a token for good.
 
-use crate::config::Hsm;
+use crate::config::HsmSection;
 use crate::tls;
-use claviger_core::crypto::{SigningKey, equal, sha256, sign};
+use claviger_core::crypto::{SigningKey, constant_time_eq, sha256, sign};
 use claviger_core::secret::SecretBytes;
-use claviger_pkcs11::Settings;
+use claviger_pkcs11::Pkcs11Settings;
 use std::io::{BufRead, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,39 +17,39 @@ const PIN_BYTES_MAX: usize = 4_096;
 
 /// Identifies the last refused PIN, by the hash of a signature with the node's identity key: only this node can compare
 /// a PIN with it.
-struct Mark {
+struct RefusedPinMarker {
     file: PathBuf,
     identity: SigningKey,
 }
 
-pub struct Pin {
+pub struct PinSource {
     /// Its name in messages, usually a file.
     from: String,
     read: Box<dyn Fn() -> Result<SecretBytes, String> + Send + Sync>,
 }
 
-impl Pin {
+impl PinSource {
     /// Reads the file again for each login.
-    pub fn file(file: PathBuf) -> Pin {
+    pub fn from_file(file: PathBuf) -> PinSource {
         let from = file.display().to_string();
-        Pin { from, read: Box::new(move || tls::pin(&file).map_err(|why| why.to_string())) }
+        PinSource { from, read: Box::new(move || tls::read_pin(&file).map_err(|error| error.to_string())) }
     }
 
     /// Reads the first line of standard input now.
     ///
     /// # Errors
     /// The line is empty or cannot be read.
-    pub fn standard_input() -> Result<Pin, String> {
+    pub fn from_stdin() -> Result<PinSource, String> {
         // Allocated in full: a growing buffer would leave copies of the PIN behind.
         let mut line = Vec::with_capacity(PIN_BYTES_MAX);
         let read = io::stdin().lock().take(PIN_BYTES_MAX as u64).read_until(b'\n', &mut line);
-        let line = SecretBytes::take(line);
-        let kept = SecretBytes::take(line.expose().trim_ascii_end().to_vec());
+        let line = SecretBytes::from_vec(line);
+        let kept = SecretBytes::from_vec(line.expose().trim_ascii_end().to_vec());
         let from = "standard input".to_owned();
         if read.is_err() || kept.size_bytes() == 0 {
             return Err(format!("{from}: there is no PIN in it"));
         }
-        Ok(Pin { from, read: Box::new(move || Ok(SecretBytes::take(kept.expose().to_vec()))) })
+        Ok(PinSource { from, read: Box::new(move || Ok(SecretBytes::from_vec(kept.expose().to_vec()))) })
     }
 
     pub fn read(&self) -> Result<SecretBytes, String> {
@@ -58,14 +58,14 @@ impl Pin {
 }
 
 /// Settings for the HSM's key. `data` and `identity` are the node's: they serve to remember a refused PIN.
-pub fn entered(hsm: &Hsm, pin: Pin, data: &Path, identity: SigningKey) -> Settings {
-    let Hsm { module, token, key, .. } = hsm.clone();
-    let mark = Arc::new(Mark { file: data.join("hsm-pin-refused"), identity });
+pub fn pkcs11_settings(hsm: &HsmSection, pin: PinSource, data: &Path, identity: SigningKey) -> Pkcs11Settings {
+    let HsmSection { module, token, key, .. } = hsm.clone();
+    let mark = Arc::new(RefusedPinMarker { file: data.join("hsm-pin-refused"), identity });
     let source = Arc::new(pin);
     let (refuses, again) = (mark.clone(), source.clone());
     let pin = Box::new(move || {
         let pin = source.read()?;
-        if mark.is_of(&pin).map_err(|why| format!("{}: {why}", mark.file.display()))? {
+        if mark.was_refused(&pin).map_err(|error| format!("{}: {error}", mark.file.display()))? {
             let (from, mark) = (&source.from, mark.file.display());
             return Err(format!(
                 "{from}: the token has refused this PIN; write the right one, or remove {mark} if the token accepts it \
@@ -74,8 +74,9 @@ pub fn entered(hsm: &Hsm, pin: Pin, data: &Path, identity: SigningKey) -> Settin
         }
         Ok(pin)
     });
-    let refused = Box::new(move || {
-        let marked = again.read().and_then(|pin| fs::write(&refuses.file, refuses.of(&pin)).map_err(|e| e.to_string()));
+    let on_pin_refused = Box::new(move || {
+        let marked =
+            again.read().and_then(|pin| fs::write(&refuses.file, refuses.fingerprint(&pin)).map_err(|e| e.to_string()));
         if let Err(why) = marked {
             tracing::warn!(
                 why,
@@ -83,20 +84,20 @@ pub fn entered(hsm: &Hsm, pin: Pin, data: &Path, identity: SigningKey) -> Settin
             );
         }
     });
-    Settings { module, token, key, pin, refused }
+    Pkcs11Settings { module, token, key, pin, on_pin_refused }
 }
 
-impl Mark {
-    fn of(&self, pin: &SecretBytes) -> [u8; 32] {
-        let said = SecretBytes::take([DOMAIN, pin.expose()].concat());
-        sha256(&[&sign(&self.identity, said.expose()).0]).0
+impl RefusedPinMarker {
+    fn fingerprint(&self, pin: &SecretBytes) -> [u8; 32] {
+        let message = SecretBytes::from_vec([DOMAIN, pin.expose()].concat());
+        sha256(&[&sign(&self.identity, message.expose()).0]).0
     }
 
-    fn is_of(&self, pin: &SecretBytes) -> io::Result<bool> {
+    fn was_refused(&self, pin: &SecretBytes) -> io::Result<bool> {
         match fs::read(&self.file) {
-            Ok(kept) => Ok(equal(&kept, &self.of(pin))),
-            Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(why) => Err(why),
+            Ok(kept) => Ok(constant_time_eq(&kept, &self.fingerprint(pin))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(error),
         }
     }
 }
@@ -116,16 +117,16 @@ mod tests {
             fs::set_permissions(&pin_file, fs::Permissions::from_mode(0o600)).unwrap();
         };
         let (module, token, key) = ("/usr/lib/hsm.so".into(), "t".into(), "k".into());
-        let hsm = Hsm { module, token, key, pin_file: pin_file.clone(), needed: false };
+        let hsm = HsmSection { module, token, key, pin_file: pin_file.clone(), needed: false };
         let starts = || {
             let identity = SigningKey::from_seed(Secret32::copy_from(&[1; 32]).unwrap());
-            entered(&hsm, Pin::file(pin_file.clone()), folder.path(), identity)
+            pkcs11_settings(&hsm, PinSource::from_file(pin_file.clone()), folder.path(), identity)
         };
         let reads = || (starts().pin)().map(|pin| pin.expose().to_vec());
         write("1234\n");
         assert_eq!(reads(), Ok(b"1234".to_vec()));
-        (starts().refused)();
-        assert!(reads().is_err_and(|why| why.contains("the token has refused this PIN")));
+        (starts().on_pin_refused)();
+        assert!(reads().is_err_and(|error| error.contains("the token has refused this PIN")));
         write("4321");
         assert_eq!(reads(), Ok(b"4321".to_vec()));
         write("1234");

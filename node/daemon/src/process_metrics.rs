@@ -1,7 +1,7 @@
 //! Metrics of the process and its host, beside those of the node.
 
-use crate::{scrape, tls::LiveTls};
-use claviger_rocks::Rocks;
+use crate::{metrics_server, tls::LiveTls};
+use claviger_rocks::RocksDisk;
 use claviger_server::Node;
 use prometheus_client::{
     encoding::EncodeLabelSet,
@@ -39,11 +39,11 @@ impl ProcessMetrics {
         ProcessMetrics { expiry, reload_failures, reload_successful, disk_free }
     }
 
-    fn note(&self, tls: &LiveTls, disk: &Rocks) {
-        for (certificate, seconds) in tls.seconds_left() {
+    fn update(&self, tls: &LiveTls, disk: &RocksDisk) {
+        for (certificate, seconds) in tls.seconds_until_expiry() {
             self.expiry.get_or_create(&CertificateLabel { certificate }).set(seconds);
         }
-        let (failures, successful) = tls.reloads();
+        let (failures, successful) = tls.reload_stats();
         self.reload_failures.inner().store(failures, Relaxed);
         self.reload_successful.set(i64::from(successful));
         if let Ok(bytes) = disk.free_bytes() {
@@ -53,10 +53,10 @@ impl ProcessMetrics {
 }
 
 /// Renders all metrics at each scrape.
-pub fn page(node: Arc<Node>, tls: Arc<LiveTls>, disk: Arc<Rocks>) -> scrape::Page {
-    let telling = node.metrics().register(ProcessMetrics::register);
+pub fn metrics_renderer(node: Arc<Node>, tls: Arc<LiveTls>, disk: Arc<RocksDisk>) -> metrics_server::MetricsRenderer {
+    let metrics = node.metrics().register(ProcessMetrics::register);
     Arc::new(move || {
-        telling.note(&tls, &disk);
+        metrics.update(&tls, &disk);
         node.metrics_text()
     })
 }

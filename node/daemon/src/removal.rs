@@ -6,9 +6,9 @@ use std::{error, fmt, fs};
 
 /// The node must not start.
 #[derive(Debug)]
-pub struct Removed(PathBuf);
+pub struct NodeRemoved(PathBuf);
 
-impl fmt::Display for Removed {
+impl fmt::Display for NodeRemoved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -19,14 +19,14 @@ impl fmt::Display for Removed {
     }
 }
 
-impl error::Error for Removed {}
+impl error::Error for NodeRemoved {}
 
-pub fn check(data_dir: &Path) -> Result<(), Removed> {
+pub fn check_not_removed(data_dir: &Path) -> Result<(), NodeRemoved> {
     let path = data_dir.join("removed");
-    if path.exists() { Err(Removed(path)) } else { Ok(()) }
+    if path.exists() { Err(NodeRemoved(path)) } else { Ok(()) }
 }
 
-pub fn note(data_dir: &Path) {
+pub fn write_removed_marker(data_dir: &Path) {
     let path = data_dir.join("removed");
     if let Err(e) = fs::File::create(&path).and_then(|_| fs::File::open(data_dir)?.sync_all()) {
         tracing::warn!(file = %path.display(), error = %e, "cannot note the removal: do not start this node again");

@@ -7,13 +7,13 @@ use prometheus_client::{
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Listener {
+struct ListenerLabel {
     listener: &'static str,
 }
 
 /// The metrics of one listener. Clones share them.
 #[derive(Clone, Default)]
-pub struct Traffic {
+pub struct ListenerMetrics {
     /// Open connections with a proven certificate.
     pub connections: Gauge,
     /// Proven connections that were closed at once because there were too many.
@@ -28,58 +28,58 @@ pub struct Traffic {
     pub requests_turned_away: Counter,
 }
 
-impl Traffic {
+impl ListenerMetrics {
     /// Registers the metrics of each listener in `names`, and returns them in that order.
-    pub fn register<const N: usize>(r: &mut Registry, names: [&'static str; N]) -> [Traffic; N] {
-        let connections = family(r, "connections_open", "Open connections with an accepted certificate");
+    pub fn register<const N: usize>(r: &mut Registry, names: [&'static str; N]) -> [ListenerMetrics; N] {
+        let connections = register_family(r, "connections_open", "Open connections with an accepted certificate");
         let help = "Connections with an accepted certificate that were closed at once, because of limits.connections";
-        let connections_refused = family(r, "connections_refused", help);
+        let connections_refused = register_family(r, "connections_refused", help);
         let help = "Failed TLS handshakes: certificate not accepted, too slow, or displaced by newer ones";
-        let handshakes_failed = family(r, "handshakes_failed", help);
+        let handshakes_failed = register_family(r, "handshakes_failed", help);
         let help = "TLS handshakes with a certificate in the last sixth of its life";
-        let handshakes_expiring = family(r, "handshakes_expiring", help);
-        let requests = family(r, "requests_in_flight", "Requests that are not answered completely yet");
+        let handshakes_expiring = register_family(r, "handshakes_expiring", help);
+        let requests = register_family(r, "requests_in_flight", "Requests that are not answered completely yet");
         let help = "Requests that were refused and can be repeated, because of limits.requests_in_flight";
-        let requests_turned_away = family(r, "requests_turned_away", help);
-        names.map(|listener| Traffic {
-            connections: connections.get_or_create_owned(&Listener { listener }),
-            connections_refused: connections_refused.get_or_create_owned(&Listener { listener }),
-            handshakes_failed: handshakes_failed.get_or_create_owned(&Listener { listener }),
-            handshakes_expiring: handshakes_expiring.get_or_create_owned(&Listener { listener }),
-            requests: requests.get_or_create_owned(&Listener { listener }),
-            requests_turned_away: requests_turned_away.get_or_create_owned(&Listener { listener }),
+        let requests_turned_away = register_family(r, "requests_turned_away", help);
+        names.map(|listener| ListenerMetrics {
+            connections: connections.get_or_create_owned(&ListenerLabel { listener }),
+            connections_refused: connections_refused.get_or_create_owned(&ListenerLabel { listener }),
+            handshakes_failed: handshakes_failed.get_or_create_owned(&ListenerLabel { listener }),
+            handshakes_expiring: handshakes_expiring.get_or_create_owned(&ListenerLabel { listener }),
+            requests: requests.get_or_create_owned(&ListenerLabel { listener }),
+            requests_turned_away: requests_turned_away.get_or_create_owned(&ListenerLabel { listener }),
         })
     }
 
     /// Starts a handshake. It counts as failed unless [`HandshakeGuard::mark_succeeded`] is called.
-    pub fn handshake(&self) -> Handshake {
-        Handshake { failed: self.handshakes_failed.clone(), done: false }
+    pub fn begin_handshake(&self) -> HandshakeGuard {
+        HandshakeGuard { failed: self.handshakes_failed.clone(), done: false }
     }
 }
 
-fn family<M>(registry: &mut Registry, name: &str, help: &str) -> Family<Listener, M>
+fn register_family<M>(registry: &mut Registry, name: &str, help: &str) -> Family<ListenerLabel, M>
 where
     M: Default + Clone,
-    Family<Listener, M>: prometheus_client::registry::Metric + Clone,
+    Family<ListenerLabel, M>: prometheus_client::registry::Metric + Clone,
 {
     let family = Family::default();
     registry.register(name, help, family.clone());
     family
 }
 
-pub struct Handshake {
+pub struct HandshakeGuard {
     failed: Counter,
     done: bool,
 }
 
-impl Handshake {
+impl HandshakeGuard {
     /// The certificate is proven.
-    pub fn done(mut self) {
+    pub fn mark_succeeded(mut self) {
         self.done = true;
     }
 }
 
-impl Drop for Handshake {
+impl Drop for HandshakeGuard {
     fn drop(&mut self) {
         if !self.done {
             self.failed.inc();
@@ -88,16 +88,16 @@ impl Drop for Handshake {
 }
 
 /// Adds one to a gauge until it is dropped.
-pub struct Held(Gauge);
+pub struct GaugeGuard(Gauge);
 
-impl Held {
-    pub fn new(gauge: &Gauge) -> Held {
+impl GaugeGuard {
+    pub fn new(gauge: &Gauge) -> GaugeGuard {
         gauge.inc();
-        Held(gauge.clone())
+        GaugeGuard(gauge.clone())
     }
 }
 
-impl Drop for Held {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }

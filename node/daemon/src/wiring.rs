@@ -2,29 +2,29 @@
 
 use crate::{
     clock::MachineClock,
-    config::{Config, Hsm, Limits, Unseal},
+    config::{DaemonConfig, HsmSection, LimitsSection, UnsealSection},
     data_folder::{self, FolderGone},
-    dev::Home,
+    dev::DevFolder,
     entropy::MachineEntropy,
     hardening, identity_file,
-    in_flight::InFlight,
-    line,
-    listen::{self, ListenerConfig, Stop},
+    in_flight::InFlightLimit,
+    listen::{self, ListenerConfig, StopSignal},
+    metrics_server,
     network::PeerNetwork,
-    peer,
-    pin::{self, Pin},
-    process_metrics, protocols, scrape,
-    tls::{self, LiveTls, Port, peer_certificate},
-    traffic::Traffic,
+    peer, peer_framing,
+    pin::{self, PinSource},
+    process_metrics, protocols,
+    tls::{self, ListenerKind, LiveTls, parse_peer_certificate},
+    traffic::ListenerMetrics,
 };
 use claviger_core::crypto::SigningKey;
 use claviger_core::feature_level::FeatureLevel;
-use claviger_core::ticket::Ticket;
+use claviger_core::ticket::JoinTicket;
 use claviger_env::disk::Disk;
 use claviger_env::network::{Network, PeerCertificate};
 use claviger_pkcs11::Pkcs11Hsm;
-use claviger_rocks::Rocks;
-use claviger_server::{Connection, Env, Module, Node, NodeConfig, Timings};
+use claviger_rocks::RocksDisk;
+use claviger_server::{ClientConnection, LedgerEnv, LedgerTimings, Node, NodeConfig, NodeHsm};
 use rustls::crypto::aws_lc_rs;
 use sd_notify::NotifyState;
 use std::{error::Error, net::SocketAddr, sync::Arc, time::Duration};
@@ -40,10 +40,10 @@ use tonic::service::Routes;
 /// Longest wait for requests of callers when the node stops, in milliseconds.
 const DRAIN_MS_MAX: u64 = 5_000;
 /// Longest wait until the node has handed over its leadership and sealed itself, in milliseconds.
-const PARTING_MS_MAX: u64 = 15_000;
+const SHUTDOWN_MS_MAX: u64 = 15_000;
 /// Requests of peers under way, in all and with one certificate: one peer leaves room for the votes of others.
 const PEER_REQUESTS_MAX: usize = 4_096;
-const PEER_REQUESTS_OF_ONE_MAX: usize = 512;
+const PEER_REQUESTS_PER_KEY_MAX: usize = 512;
 
 const DAY_SECONDS: u64 = 86_400;
 
@@ -68,7 +68,12 @@ impl Default for Hooks {
 ///
 /// # Errors
 /// Why the node could not start, or had to end.
-pub fn run(config: Config, home: Option<Home>, ticket: Option<Ticket>, hooks: Hooks) -> Result<(), StartError> {
+pub fn run(
+    config: DaemonConfig,
+    dev_folder: Option<DevFolder>,
+    ticket: Option<JoinTicket>,
+    hooks: Hooks,
+) -> Result<(), StartError> {
     hardening::keep_out_of_swap();
     // Chosen here: otherwise a library might choose another provider.
     aws_lc_rs::default_provider().install_default().map_err(|_| "a TLS provider was installed before ours")?;
@@ -77,10 +82,10 @@ pub fn run(config: Config, home: Option<Home>, ticket: Option<Ticket>, hooks: Ho
         builder.worker_threads(config.limits.threads);
     }
     let runtime = builder.enable_all().build()?;
-    let done = runtime.block_on(live(config, home, ticket, hooks));
+    let result = runtime.block_on(run_node(config, dev_folder, ticket, hooks));
     // Tasks that wait for a disk or a peer must not keep the process from ending.
     runtime.shutdown_timeout(Duration::from_millis(DRAIN_MS_MAX));
-    done
+    result
 }
 
 /// The sockets, bound before the data folder is touched.
@@ -93,7 +98,7 @@ struct Sockets {
 }
 
 impl Sockets {
-    fn bind(config: &Config) -> std::io::Result<Sockets> {
+    fn bind(config: &DaemonConfig) -> std::io::Result<Sockets> {
         let listen = &config.listen;
         let (clients, peers) = (listen::bind(listen.clients)?, listen::bind(listen.peers)?);
         let [kmip, transit] =
@@ -106,67 +111,75 @@ impl Sockets {
     }
 }
 
-async fn live(config: Config, home: Option<Home>, ticket: Option<Ticket>, hooks: Hooks) -> Result<(), StartError> {
-    let mut ends = Ends::listen()?;
+async fn run_node(
+    config: DaemonConfig,
+    dev_folder: Option<DevFolder>,
+    ticket: Option<JoinTicket>,
+    hooks: Hooks,
+) -> Result<(), StartError> {
+    let mut shutdown_signals = ShutdownSignals::listen()?;
     // From the start, because a SIGHUP without a handler ends the process.
     let hangup = signal(SignalKind::hangup())?;
-    crate::removal::check(&config.node.data_dir)?;
+    crate::removal::check_not_removed(&config.node.data_dir)?;
     let clock = Arc::new(MachineClock);
     let tls = LiveTls::load(&config, clock.clone())?;
-    let identity = tls.now().identity;
+    let identity = tls.credentials().identity;
     // If the file cannot be read, opening the folder says why.
-    identity_file::compare(&config, &identity).unwrap_or(Ok(()))?;
+    identity_file::check_key_matches(&config, &identity).unwrap_or(Ok(()))?;
     let sockets = Sockets::bind(&config)?;
     let addresses = sockets.addresses()?;
-    let disk = Arc::new(Rocks::open(&config.node.data_dir, Box::new(end_at_once))?);
-    let env = Env {
+    let disk = Arc::new(RocksDisk::open(&config.node.data_dir, Box::new(abort_on_disk_failure))?);
+    let env = LedgerEnv {
         disk: (hooks.disk)(disk.clone()),
         network: (hooks.network)(Arc::new(PeerNetwork::new(tls.clone(), clock.clone()))),
         clock,
         entropy: Arc::new(MachineEntropy),
     };
-    let is_told_how_to_begin = home.is_some() || ticket.is_some();
-    let mut node_config = node_config(&config, ticket)?;
-    if home.as_ref().is_some_and(|home| home.short_periods) {
+    let will_init_or_join = dev_folder.is_some() || ticket.is_some();
+    let mut node_config = build_node_config(&config, ticket)?;
+    if dev_folder.as_ref().is_some_and(|dev_folder| dev_folder.short_periods) {
         node_config.period_min = Duration::from_secs(1);
         node_config.timings.old_keys_quiet_ms = 1_000;
     }
     let node = Arc::new(Node::start(env, node_config).await?);
     identity_file::write(&config, &identity);
-    let running = Running::start(&config, &node, &tls, disk.clone(), sockets, hooks);
-    let told = node.clone();
-    let following = tokio::spawn(tls.follow(hangup, move |failed| told.set_reload_failed(failed)));
-    if let Some(home) = &home {
-        node.init(home.init_request()).await.map_or_else(Home::initialized_before, |_| Ok(()))?;
-        home.tell(addresses[0], addresses[2])?;
+    let running = RunningListeners::start(&config, &node, &tls, disk.clone(), sockets, hooks);
+    let reload_reporter = node.clone();
+    let tls_watcher = tokio::spawn(tls.watch_files(hangup, move |failed| reload_reporter.set_reload_failed(failed)));
+    if let Some(dev_folder) = &dev_folder {
+        node.init(dev_folder.init_request()).await.map_or_else(DevFolder::ignore_already_initialized, |_| Ok(()))?;
+        dev_folder.print_instructions(addresses[0], addresses[2])?;
     }
     tracing::info!(clients = %addresses[0], peers = %addresses[1], metrics = %addresses[2], "node is up");
-    if let Some(why) = config.told_elsewhere() {
-        tracing::warn!("{why}");
+    if let Some(warning) = config.peer_address_mismatch_warning() {
+        tracing::warn!("{warning}");
     }
-    if !is_told_how_to_begin && node.ledger().lineage().is_none() {
+    if !will_init_or_join && node.ledger().lineage().is_none() {
         tracing::info!(
             "this node belongs to no cluster yet: `claviger operator init` starts a new one; to add the node to an \
              existing one, start it with --join TICKET"
         );
     }
     let status = format!("node {}: callers on {}, peers on {}", config.node.id, addresses[0], addresses[1]);
-    notify(&[NotifyState::Ready, NotifyState::Status(&status)]);
-    let why = ends.first(&node, disk).await;
-    if why.as_ref().is_err_and(|why| why.downcast_ref::<claviger_server::Ended>().is_some_and(|ended| ended.removed)) {
-        crate::removal::note(&config.node.data_dir);
+    notify_systemd(&[NotifyState::Ready, NotifyState::Status(&status)]);
+    let outcome = shutdown_signals.wait_for_shutdown(&node, disk).await;
+    if outcome
+        .as_ref()
+        .is_err_and(|error| error.downcast_ref::<claviger_server::NodeExit>().is_some_and(|ended| ended.removed))
+    {
+        crate::removal::write_removed_marker(&config.node.data_dir);
     }
-    notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
-    if why.as_ref().is_err_and(|why| why.is::<FolderGone>()) {
+    notify_systemd(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+    if outcome.as_ref().is_err_and(|error| error.is::<FolderGone>()) {
         // No orderly stop: the node could vote meanwhile, and would lose that vote.
-        return why;
+        return outcome;
     }
-    following.abort();
+    tls_watcher.abort();
     running.stop(&node).await;
-    why
+    outcome
 }
 
-fn node_config(config: &Config, ticket: Option<Ticket>) -> Result<NodeConfig, StartError> {
+fn build_node_config(config: &DaemonConfig, ticket: Option<JoinTicket>) -> Result<NodeConfig, StartError> {
     let (node, raft) = (&config.node, &config.raft);
     Ok(NodeConfig {
         node: node.id,
@@ -174,15 +187,15 @@ fn node_config(config: &Config, ticket: Option<Ticket>) -> Result<NodeConfig, St
         region: node.region.clone(),
         location: node.location.clone(),
         addresses: config.peers.clone(),
-        identity: SigningKey::from_seed(tls::identity_seed(&config.tls_peers)?),
+        identity: SigningKey::from_seed(tls::read_identity_seed(&config.tls_peers)?),
         founders: config.administrators.clone(),
         unseal: match &config.unseal {
-            Unseal::Custodians => claviger_server::Unseal::Custodians,
-            Unseal::Static(file) => claviger_server::Unseal::Static(tls::static_slot(file)?),
+            UnsealSection::Custodians => claviger_server::UnsealMethod::Custodians,
+            UnsealSection::Static(file) => claviger_server::UnsealMethod::Static(tls::read_static_slot_key(file)?),
         },
         by_peers: config.by_peers,
-        hsm: config.hsm.as_ref().map(|hsm| module(hsm, config)).transpose()?,
-        timings: Timings {
+        hsm: config.hsm.as_ref().map(|hsm| start_hsm(hsm, config)).transpose()?,
+        timings: LedgerTimings {
             heartbeat_ms: raft.heartbeat_ms,
             election_min_ms: raft.election_min_ms,
             election_max_ms: raft.election_max_ms,
@@ -192,12 +205,13 @@ fn node_config(config: &Config, ticket: Option<Ticket>) -> Result<NodeConfig, St
             log_bytes_kept: raft.keep_bytes,
             log_entries_max: raft.keep_entries_max,
             log_bytes_max: raft.keep_bytes_max,
-            ..Timings::default()
+            ..LedgerTimings::default()
         },
         strict_audit: config.strict_audit,
-        audit_kept: (config.audit_keep_days > 0).then(|| Duration::from_secs(config.audit_keep_days * DAY_SECONDS)),
+        audit_retention: (config.audit_keep_days > 0)
+            .then(|| Duration::from_secs(config.audit_keep_days * DAY_SECONDS)),
         reflection: config.listen.reflection,
-        process: std::process::id(),
+        process_id: std::process::id(),
         period_min: NodeConfig::PERIOD_MIN,
         request_wait: NodeConfig::REQUEST_WAIT,
         // An election takes two or three election timeouts.
@@ -209,37 +223,38 @@ fn node_config(config: &Config, ticket: Option<Ticket>) -> Result<NodeConfig, St
     })
 }
 
-fn module(hsm: &Hsm, config: &Config) -> Result<Module, StartError> {
-    let identity = SigningKey::from_seed(tls::identity_seed(&config.tls_peers)?);
-    let entered = pin::entered(hsm, Pin::file(hsm.pin_file.clone()), &config.node.data_dir, identity);
-    let started = Pkcs11Hsm::start(entered, Arc::new(MachineEntropy))?;
-    Ok(Module { hsm: Arc::new(started), needed: hsm.needed })
+fn start_hsm(hsm: &HsmSection, config: &DaemonConfig) -> Result<NodeHsm, StartError> {
+    let identity = SigningKey::from_seed(tls::read_identity_seed(&config.tls_peers)?);
+    let settings =
+        pin::pkcs11_settings(hsm, PinSource::from_file(hsm.pin_file.clone()), &config.node.data_dir, identity);
+    let started = Pkcs11Hsm::start(settings, Arc::new(MachineEntropy))?;
+    Ok(NodeHsm { hsm: Arc::new(started), required: hsm.needed })
 }
 
 /// After a failed write it is unknown what the disk holds. No further answer may leave, so there is no orderly stop.
-fn end_at_once(failure: &claviger_env::disk::DiskFailed) {
+fn abort_on_disk_failure(failure: &claviger_env::disk::DiskFailed) {
     tracing::error!(error = %failure, "the disk failed; the process ends at once, so that no answer depends on that \
                                        write");
-    notify(&[NotifyState::Status(&format!("ended: {failure}"))]);
+    notify_systemd(&[NotifyState::Status(&format!("ended: {failure}"))]);
     std::process::abort();
 }
 
 /// Signals that end the process.
-struct Ends {
+struct ShutdownSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Ends {
-    fn listen() -> std::io::Result<Ends> {
-        Ok(Ends { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+impl ShutdownSignals {
+    fn listen() -> std::io::Result<ShutdownSignals> {
+        Ok(ShutdownSignals { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    async fn first(&mut self, node: &Node, disk: Arc<Rocks>) -> Result<(), StartError> {
+    async fn wait_for_shutdown(&mut self, node: &Node, disk: Arc<RocksDisk>) -> Result<(), StartError> {
         tokio::select! {
             biased;
-            why = node.ended() => Err(why.into()),
-            gone = data_folder::gone(node, disk) => Err(gone.into()),
+            ended = node.wait_for_exit() => Err(ended.into()),
+            gone = data_folder::wait_until_gone(node, disk) => Err(gone.into()),
             _ = self.terminate.recv() => Ok(()),
             _ = self.interrupt.recv() => Ok(()),
         }
@@ -247,35 +262,40 @@ impl Ends {
 }
 
 /// The listeners. Callers are stopped first, while peers can still take over.
-struct Running {
-    callers: (watch::Sender<bool>, Vec<Serving>),
-    peers: (watch::Sender<bool>, Vec<Serving>),
+struct RunningListeners {
+    callers: (watch::Sender<bool>, Vec<ListenerTask>),
+    peers: (watch::Sender<bool>, Vec<ListenerTask>),
     others: Vec<JoinHandle<()>>,
 }
 
-impl Running {
+impl RunningListeners {
     fn start(
-        config: &Config,
+        config: &DaemonConfig,
         node: &Arc<Node>,
         tls: &Arc<LiveTls>,
-        disk: Arc<Rocks>,
+        disk: Arc<RocksDisk>,
         sockets: Sockets,
         hooks: Hooks,
-    ) -> Running {
+    ) -> RunningListeners {
         let (stop_callers, callers_stopped) = watch::channel(false);
         let (stop_peers, peers_stopped) = watch::channel(false);
         let [of_callers, of_peers, of_kmip, of_transit] =
-            node.metrics().register(|r| Traffic::register(r, ["clients", "peers", "kmip", "transit"]));
+            node.metrics().register(|r| ListenerMetrics::register(r, ["clients", "peers", "kmip", "transit"]));
         let mut routes = (hooks.routes)(node.routes(), node);
         if config.protocols.google {
-            routes = claviger_google::add_to(routes, node.service().clone());
+            routes = claviger_google::add_routes(routes, node.service().clone());
         }
-        let mut callers =
-            vec![callers(sockets.clients, (node, routes), tls, (config.limits, of_callers), callers_stopped.clone())];
+        let mut callers = vec![spawn_grpc_listener(
+            sockets.clients,
+            (node, routes),
+            tls,
+            (config.limits, of_callers),
+            callers_stopped.clone(),
+        )];
         if let Some(socket) = sockets.kmip {
             tracing::info!(address = socket.local_addr().ok().map(display), "serving KMIP");
             let (tls, service) = (tls.clone(), node.service().clone());
-            let mut listener = for_callers(node, tls, Port::Kmip, (config.limits, of_kmip));
+            let mut listener = caller_listener_config(node, tls, ListenerKind::Kmip, (config.limits, of_kmip));
             // A KMIP client tries its next server only when it cannot connect.
             listener.only_while_healthy = Some(service.clone());
             callers.push(tokio::spawn(protocols::serve(
@@ -283,41 +303,41 @@ impl Running {
                 listener,
                 service,
                 callers_stopped.clone(),
-                protocols::kmip::talk,
+                protocols::kmip::serve_connection,
             )));
         }
         if let Some(socket) = sockets.transit {
             tracing::info!(address = socket.local_addr().ok().map(display), "serving Transit");
             let (tls, service) = (tls.clone(), node.service().clone());
-            let listener = for_callers(node, tls, Port::Transit, (config.limits, of_transit));
+            let listener = caller_listener_config(node, tls, ListenerKind::Transit, (config.limits, of_transit));
             callers.push(tokio::spawn(protocols::serve(
                 socket,
                 listener,
                 service,
                 callers_stopped,
-                protocols::transit::talk,
+                protocols::transit::serve_connection,
             )));
         }
-        let peers = peers(sockets.peers, node, tls, (config.limits, of_peers), peers_stopped.clone());
-        let page = process_metrics::page(node.clone(), tls.clone(), disk);
-        let mut others = vec![tokio::spawn(scrape::serve(sockets.metrics, page, peers_stopped))];
-        others.extend(sd_notify::watchdog_enabled().map(|within| tokio::spawn(bark(within / 2))));
-        Running { callers: (stop_callers, callers), peers: (stop_peers, vec![peers]), others }
+        let peers = spawn_peer_listener(sockets.peers, node, tls, (config.limits, of_peers), peers_stopped.clone());
+        let page = process_metrics::metrics_renderer(node.clone(), tls.clone(), disk);
+        let mut others = vec![tokio::spawn(metrics_server::serve(sockets.metrics, page, peers_stopped))];
+        others.extend(sd_notify::watchdog_enabled().map(|within| tokio::spawn(run_watchdog_pings(within / 2))));
+        RunningListeners { callers: (stop_callers, callers), peers: (stop_peers, vec![peers]), others }
     }
 
     async fn stop(self, node: &Node) {
         node.end_streams();
-        end("callers", self.callers).await;
-        if timeout(Duration::from_millis(PARTING_MS_MAX), node.stop()).await.is_err() {
+        stop_listeners("callers", self.callers).await;
+        if timeout(Duration::from_millis(SHUTDOWN_MS_MAX), node.stop()).await.is_err() {
             tracing::warn!("the node did not finish its work in time, and ends anyway");
         }
-        end("peers", self.peers).await;
+        stop_listeners("peers", self.peers).await;
         self.others.iter().for_each(JoinHandle::abort);
         tracing::info!("node has stopped");
     }
 }
 
-async fn end(who: &str, (stop, tasks): (watch::Sender<bool>, Vec<Serving>)) {
+async fn stop_listeners(who: &str, (stop, tasks): (watch::Sender<bool>, Vec<ListenerTask>)) {
     stop.send_replace(true);
     let deadline = tokio::time::Instant::now() + Duration::from_millis(DRAIN_MS_MAX);
     for task in tasks {
@@ -330,42 +350,42 @@ async fn end(who: &str, (stop, tasks): (watch::Sender<bool>, Vec<Serving>)) {
     }
 }
 
-type Serving = JoinHandle<Result<(), tonic::transport::Error>>;
+type ListenerTask = JoinHandle<Result<(), tonic::transport::Error>>;
 
-type Bounds = (Limits, Traffic);
+type LimitsAndMetrics = (LimitsSection, ListenerMetrics);
 
-fn callers(
+fn spawn_grpc_listener(
     listener: TcpListener,
     (node, routes): (&Arc<Node>, Routes),
     tls: &Arc<LiveTls>,
-    (limits, traffic): Bounds,
-    stop: Stop,
-) -> Serving {
+    (limits, traffic): LimitsAndMetrics,
+    stop: StopSignal,
+) -> ListenerTask {
     let (tls, answering) = (tls.clone(), node.clone());
-    let bound = InFlight::new(limits.requests_in_flight, traffic.clone());
+    let in_flight = InFlightLimit::new(limits.requests_in_flight, traffic.clone());
     let listener_config = ListenerConfig {
         protocol: listen::HTTP2,
-        more_follows: Box::new(move || answering.responses_pending()),
-        ..for_callers(node, tls, Port::Clients, (limits, traffic))
+        more_follows: Box::new(move || answering.has_pending_responses()),
+        ..caller_listener_config(node, tls, ListenerKind::Clients, (limits, traffic))
     };
-    tokio::spawn(listen::serve(listener, listener_config, routes, bound, stop))
+    tokio::spawn(listen::serve_grpc(listener, listener_config, routes, in_flight, stop))
 }
 
 /// What the listeners of all protocols for callers have in common.
-fn for_callers(
+fn caller_listener_config(
     node: &Arc<Node>,
     tls: Arc<LiveTls>,
-    port: Port,
-    (limits, traffic): Bounds,
-) -> ListenerConfig<Connection> {
+    port: ListenerKind,
+    (limits, traffic): LimitsAndMetrics,
+) -> ListenerConfig<ClientConnection> {
     let roles = node.clone();
     ListenerConfig {
         tls,
         port,
         protocol: listen::NO_ALPN,
         only_while_healthy: None,
-        admit: Box::new(|leaf| Some(Connection::of(Some(&leaf)))),
-        closes: Box::new(move |caller| match caller.unread().is_stuck() {
+        admit: Box::new(|leaf| Some(ClientConnection::from_certificate(Some(&leaf)))),
+        close_reason: Box::new(move |caller| match caller.send_tracker().is_client_stalled() {
             true => Some("the client does not read its answers"),
             false => roles.is_denied(caller).then_some("the certificate of this connection is denied"),
         }),
@@ -376,47 +396,47 @@ fn for_callers(
     }
 }
 
-fn peers(
+fn spawn_peer_listener(
     listener: TcpListener,
     node: &Arc<Node>,
     tls: &Arc<LiveTls>,
-    (limits, traffic): Bounds,
-    stop: Stop,
-) -> Serving {
-    let bound = InFlight::shared(PEER_REQUESTS_MAX, PEER_REQUESTS_OF_ONE_MAX, traffic.clone());
-    let (tls, domain, members) = (tls.clone(), tls.now().domain.clone(), node.clone());
+    (limits, traffic): LimitsAndMetrics,
+    stop: StopSignal,
+) -> ListenerTask {
+    let in_flight = InFlightLimit::with_per_key_max(PEER_REQUESTS_MAX, PEER_REQUESTS_PER_KEY_MAX, traffic.clone());
+    let (tls, domain, members) = (tls.clone(), tls.credentials().domain.clone(), node.clone());
     let listener_config = ListenerConfig {
         tls,
-        port: Port::Peers,
-        protocol: line::PROTOCOL,
+        port: ListenerKind::Peers,
+        protocol: peer_framing::PROTOCOL,
         only_while_healthy: None,
-        admit: Box::new(move |leaf| peer_certificate(&leaf, &domain).ok()),
-        closes: Box::new(move |peer: &PeerCertificate| {
-            members.has_left(&peer.key).then_some("the node of this connection has left the cluster")
+        admit: Box::new(move |leaf| parse_peer_certificate(&leaf, &domain).ok()),
+        close_reason: Box::new(move |peer: &PeerCertificate| {
+            members.has_left_cluster(&peer.key).then_some("the node of this connection has left the cluster")
         }),
         more_follows: Box::new(|| false),
         clock: Arc::new(MachineClock),
         limits,
         traffic,
     };
-    let node = node.listener();
+    let node = node.peer_listener();
     tokio::spawn(async move {
-        peer::serve(listener, listener_config, node, bound, stop).await;
+        peer::serve(listener, listener_config, node, in_flight, stop).await;
         Ok(())
     })
 }
 
 /// Tells systemd's watchdog that the runtime still runs tasks.
-async fn bark(every: Duration) {
+async fn run_watchdog_pings(every: Duration) {
     let mut beat = tokio::time::interval(every);
     loop {
         beat.tick().await;
-        notify(&[NotifyState::Watchdog]);
+        notify_systemd(&[NotifyState::Watchdog]);
     }
 }
 
 /// Tells systemd. A failure does not matter: the log says the same.
-fn notify(state: &[NotifyState<'_>]) {
+fn notify_systemd(state: &[NotifyState<'_>]) {
     if let Err(e) = sd_notify::notify(state) {
         tracing::debug!(error = %e, "systemd could not be told");
     }

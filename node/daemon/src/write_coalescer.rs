@@ -19,15 +19,15 @@ pub(crate) struct WriteCoalescer {
 impl WriteCoalescer {
     /// True if a write of `bytes` should wait, because more follows. It waits only as long as it grows. The task is
     /// woken after all tasks that are ready now.
-    pub fn waits(&mut self, cx: &mut Context<'_>, bytes: usize, more_follows: impl Fn() -> bool) -> bool {
+    pub fn should_delay(&mut self, cx: &mut Context<'_>, bytes: usize, more_follows: impl Fn() -> bool) -> bool {
         let waits = bytes > self.bytes && bytes < HELD_BYTES_MAX && more_follows();
         self.bytes = if waits { bytes } else { 0 };
-        waits && later(cx)
+        waits && wake_after_ready_tasks(cx)
     }
 }
 
 /// Wakes the task after all tasks that are ready now. One poll of `yield_now` is enough for that.
-fn later(cx: &mut Context<'_>) -> bool {
+fn wake_after_ready_tasks(cx: &mut Context<'_>) -> bool {
     matches!(pin!(tokio::task::yield_now()).poll(cx), Poll::Pending)
 }
 
@@ -37,30 +37,30 @@ mod tests {
     use std::cell::Cell;
     use std::future::poll_fn;
 
-    fn offered(hold: &mut WriteCoalescer, cx: &mut Context<'_>, bytes: usize, more: bool) -> bool {
-        hold.waits(cx, bytes, || more)
+    fn is_write_delayed(coalescer: &mut WriteCoalescer, cx: &mut Context<'_>, bytes: usize, more: bool) -> bool {
+        coalescer.should_delay(cx, bytes, || more)
     }
 
     #[tokio::test]
-    async fn it_waits_while_it_grows_and_more_follows() {
-        let mut hold = WriteCoalescer::default();
+    async fn coalescer_waits_while_batch_grows_and_more_follows() {
+        let mut coalescer = WriteCoalescer::default();
         poll_fn(|cx| {
-            assert!(!offered(&mut hold, cx, 100, false), "nothing follows");
-            assert!(offered(&mut hold, cx, 100, true) && offered(&mut hold, cx, 200, true));
-            assert!(!offered(&mut hold, cx, 200, true), "it has not grown");
-            assert!(offered(&mut hold, cx, 300, true), "a completed write resets the size");
-            assert!(!offered(&mut hold, cx, 400, false), "nothing follows any more");
-            assert!(offered(&mut hold, cx, HELD_BYTES_MAX - 1, true));
-            assert!(!offered(&mut hold, cx, HELD_BYTES_MAX, true), "it is enough");
+            assert!(!is_write_delayed(&mut coalescer, cx, 100, false), "nothing follows");
+            assert!(is_write_delayed(&mut coalescer, cx, 100, true) && is_write_delayed(&mut coalescer, cx, 200, true));
+            assert!(!is_write_delayed(&mut coalescer, cx, 200, true), "it has not grown");
+            assert!(is_write_delayed(&mut coalescer, cx, 300, true), "a completed write resets the size");
+            assert!(!is_write_delayed(&mut coalescer, cx, 400, false), "nothing follows any more");
+            assert!(is_write_delayed(&mut coalescer, cx, HELD_BYTES_MAX - 1, true));
+            assert!(!is_write_delayed(&mut coalescer, cx, HELD_BYTES_MAX, true), "it is enough");
             Poll::Ready(())
         })
         .await;
     }
 
     #[tokio::test]
-    async fn whoever_waits_is_woken_when_the_others_have_run() {
-        let (mut hold, others) = (WriteCoalescer::default(), Cell::new(0));
-        let waiting = poll_fn(|cx| match offered(&mut hold, cx, 100, others.get() < 2) {
+    async fn delayed_writer_is_woken_after_other_ready_tasks() {
+        let (mut coalescer, others) = (WriteCoalescer::default(), Cell::new(0));
+        let waiting = poll_fn(|cx| match is_write_delayed(&mut coalescer, cx, 100, others.get() < 2) {
             true => Poll::Pending,
             false => Poll::Ready(others.get()),
         });

@@ -14,22 +14,22 @@ use std::{
 };
 use tempfile::TempDir;
 
-fn clavigerd(arguments: &[&str]) -> Command {
+fn clavigerd_command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_clavigerd"));
     command.args(arguments);
     command
 }
 
-fn output(arguments: &[&str]) -> Output {
-    clavigerd(arguments).output().unwrap()
+fn run_clavigerd(arguments: &[&str]) -> Output {
+    clavigerd_command(arguments).output().unwrap()
 }
 
-fn said(bytes: &[u8]) -> String {
+fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// Longest silence of a daemon while a test waits for a line.
-const SAYS_WITHIN: Duration = Duration::from_secs(60);
+const LOG_LINE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running daemon. It is killed if a test fails before it stops the daemon.
 struct Daemon {
@@ -40,18 +40,18 @@ struct Daemon {
 impl Daemon {
     /// Starts it, and reads its standard error.
     fn start(arguments: &[&str]) -> Daemon {
-        let mut child = clavigerd(arguments).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        let (stderr, (say, lines)) = (BufReader::new(child.stderr.take().unwrap()), channel());
-        std::thread::spawn(move || stderr.lines().map_while(Result::ok).try_for_each(|line| say.send(line)));
+        let mut child = clavigerd_command(arguments).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let (stderr, (sender, lines)) = (BufReader::new(child.stderr.take().unwrap()), channel());
+        std::thread::spawn(move || stderr.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
         Daemon { child, lines }
     }
 
     /// Reads on until a line contains the text.
-    fn until(&mut self, text: &str) -> String {
+    fn wait_for_log_line(&mut self, text: &str) -> String {
         let mut all = String::new();
         loop {
-            let line = self.lines.recv_timeout(SAYS_WITHIN);
-            let line = line.unwrap_or_else(|why| panic!("has not said {text:?} ({why}):\n{all}"));
+            let line = self.lines.recv_timeout(LOG_LINE_TIMEOUT);
+            let line = line.unwrap_or_else(|error| panic!("has not said {text:?} ({error}):\n{all}"));
             if line.contains(text) {
                 return line;
             }
@@ -59,13 +59,13 @@ impl Daemon {
         }
     }
 
-    fn signal(&self, signal: Signal) {
+    fn send_signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
     fn stop(mut self, signal: Signal) -> ExitStatus {
-        self.signal(signal);
-        self.until("node has stopped");
+        self.send_signal(signal);
+        self.wait_for_log_line("node has stopped");
         self.child.wait().unwrap()
     }
 }
@@ -79,7 +79,7 @@ impl Drop for Daemon {
 }
 
 /// The value of a field in a line of the log.
-fn field(line: &str, name: &str) -> String {
+fn log_field(line: &str, name: &str) -> String {
     let plain: String = strip_colours(line);
     let rest = plain.split(&format!("{name}=")).nth(1).unwrap_or_else(|| panic!("{name} in {plain}"));
     rest.split_whitespace().next().unwrap().to_owned()
@@ -95,7 +95,7 @@ fn strip_colours(line: &str) -> String {
     plain + rest
 }
 
-fn scraped(address: &str) -> String {
+fn scrape_metrics(address: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").unwrap();
     let mut answer = String::new();
@@ -104,7 +104,7 @@ fn scraped(address: &str) -> String {
 }
 
 /// Compares names and types in docs/metrics.md with a scrape, in both directions.
-fn are_on_the_page(scrape: &str) {
+fn assert_metrics_match_docs(scrape: &str) {
     // These appear only later: with the first request, a barrier, a follower, an HSM, or custodians.
     let later = [
         "claviger_requests_total",
@@ -114,7 +114,8 @@ fn are_on_the_page(scrape: &str) {
         "claviger_hsm_up",
         "claviger_share_proven_time_seconds",
     ];
-    let told: BTreeSet<_> = scrape.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(series).collect();
+    let exported: BTreeSet<_> =
+        scrape.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(series_name_and_type).collect();
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md")).unwrap();
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")).filter_map(|row| row.split_once("` | "));
     let kind = |rest: &str| rest.split(' ').next().unwrap_or_default().to_owned();
@@ -123,9 +124,9 @@ fn are_on_the_page(scrape: &str) {
     // The metrics of `claviger-backup` and of `claviger audit unusual` are compared with the page by their own tests.
     let of_others = |name: &str| name.starts_with("claviger_backup_") || name.starts_with("claviger_unusual_");
     let listed: BTreeSet<_> = listed.filter(|(name, _)| ours(name) && !of_others(name)).collect();
-    let missing: Vec<_> = told.difference(&listed).collect();
-    assert!(told.len() > 20 && missing.is_empty(), "not in docs/metrics.md: {missing:?}");
-    let gone: Vec<_> = listed.difference(&told).filter(|(name, _)| !later.contains(&name.as_str())).collect();
+    let missing: Vec<_> = exported.difference(&listed).collect();
+    assert!(exported.len() > 20 && missing.is_empty(), "not in docs/metrics.md: {missing:?}");
+    let gone: Vec<_> = listed.difference(&exported).filter(|(name, _)| !later.contains(&name.as_str())).collect();
     assert!(gone.is_empty(), "in docs/metrics.md, and no longer exported: {gone:?}");
 }
 
@@ -150,7 +151,7 @@ fn every_released_metric_is_there_with_its_labels() {
 }
 
 /// Name and type of a metric, as Prometheus stores it, from a line of OpenMetrics.
-fn series(line: &str) -> (String, String) {
+fn series_name_and_type(line: &str) -> (String, String) {
     let (name, kind) = line.split_once(' ').unwrap();
     let suffix = match kind {
         "counter" => "_total",
@@ -161,17 +162,17 @@ fn series(line: &str) -> (String, String) {
 }
 
 /// A folder in which a development node has run once, so that it has certificates.
-fn lived_in() -> TempDir {
+fn folder_with_dev_certificates() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("dev");
     let mut daemon = Daemon::start(&["dev", "--data", data.to_str().unwrap(), "--listen", "127.0.0.1:0"]);
-    daemon.until("node is up");
+    daemon.wait_for_log_line("node is up");
     assert!(daemon.stop(Signal::TERM).success());
     folder
 }
 
 /// A configuration for an ordinary node with those certificates.
-fn configured(folder: &Path) -> String {
+fn write_node_config(folder: &Path) -> String {
     let file = folder.join("clavigerd.toml");
     let text = "[node]\nid = 1\ndata_dir = \"data\"\ncluster = \"acme\"\nregion = \"north\"\n\
         [listen]\nclients = \"127.0.0.1:0\"\npeers = \"127.0.0.1:0\"\nmetrics = \"127.0.0.1:0\"\n\
@@ -190,70 +191,77 @@ fn a_development_node_opens_itself_and_starts_again() {
     let arguments = ["dev", "--data", data.to_str().unwrap(), "--listen", "127.0.0.1:0"];
     for signal in [Signal::TERM, Signal::INT] {
         let mut daemon = Daemon::start(&arguments);
-        let up = daemon.until("node is up");
-        let metrics = scraped(&field(&up, "metrics"));
+        let up = daemon.wait_for_log_line("node is up");
+        let metrics = scrape_metrics(&log_field(&up, "metrics"));
         assert!(metrics.contains("claviger_tls_certificate_expiry_seconds{certificate=\"tls.peers\"} "), "{metrics}");
         assert!(metrics.contains("\nclaviger_connections_open{listener=\"clients\"} 0\n"), "{metrics}");
-        are_on_the_page(&metrics);
+        assert_metrics_match_docs(&metrics);
         assert!(metrics.contains("\nclaviger_disk_free_bytes ") && metrics.ends_with("# EOF\n"), "{metrics}");
-        let second = output(&arguments);
+        let second = run_clavigerd(&arguments);
         assert_eq!(second.status.code(), Some(1));
-        assert!(said(&second.stderr).contains("another process uses the data folder"), "{}", said(&second.stderr));
+        assert!(
+            lossy_string(&second.stderr).contains("another process uses the data folder"),
+            "{}",
+            lossy_string(&second.stderr)
+        );
         let env = fs::read_to_string(data.join("env")).unwrap();
-        assert!(env.contains(&format!("CLAVIGER_ADDR={}", field(&up, "clients"))), "{env}");
+        assert!(env.contains(&format!("CLAVIGER_ADDR={}", log_field(&up, "clients"))), "{env}");
         assert!(daemon.stop(signal).success());
     }
 }
 
 #[test]
-fn refuses_to_develop_in_a_folder_of_something_else() {
+fn refuses_to_run_a_dev_node_in_a_foreign_folder() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("thesis.tex"), "chapter").unwrap();
-    let refused = output(&["dev", "--data", folder.path().to_str().unwrap()]);
+    let refused = run_clavigerd(&["dev", "--data", folder.path().to_str().unwrap()]);
     assert_eq!(refused.status.code(), Some(1));
-    assert!(said(&refused.stderr).contains("in use for something else"), "{}", said(&refused.stderr));
+    assert!(lossy_string(&refused.stderr).contains("in use for something else"), "{}", lossy_string(&refused.stderr));
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
 }
 
 #[test]
 fn refuses_a_bad_configuration_by_file_line_and_key_and_runs_the_mended_one() {
-    let folder = lived_in();
-    let file = configured(folder.path());
-    let check = || output(&["check", "--config", &file]);
+    let folder = folder_with_dev_certificates();
+    let file = write_node_config(folder.path());
+    let check = || run_clavigerd(&["check", "--config", &file]);
     let good = check();
-    assert!(good.status.success(), "{}", said(&good.stderr));
-    assert!(said(&good.stdout).contains("[raft]\nheartbeat_ms = 100\n"));
-    assert!(said(&good.stdout).contains("# tls.peers: the certificate expires at "));
+    assert!(good.status.success(), "{}", lossy_string(&good.stderr));
+    assert!(lossy_string(&good.stdout).contains("[raft]\nheartbeat_ms = 100\n"));
+    assert!(lossy_string(&good.stdout).contains("# tls.peers: the certificate expires at "));
 
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("cluster =", "clutser =")).unwrap();
     for verb in ["check", "run"] {
-        let refused = output(&[verb, "--config", &file]);
+        let refused = run_clavigerd(&[verb, "--config", &file]);
         assert_eq!(refused.status.code(), Some(1));
-        let said = said(&refused.stderr);
-        assert!(said.contains(&format!("{file}:4: node.clutser: no such key; did you mean node.cluster?")), "{said}");
+        let stderr = lossy_string(&refused.stderr);
+        assert!(
+            stderr.contains(&format!("{file}:4: node.clutser: no such key; did you mean node.cluster?")),
+            "{stderr}"
+        );
     }
     fs::write(&file, text).unwrap();
 
     let key = folder.path().join("dev/tls/peer.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     for verb in ["check", "run"] {
-        let refused = output(&[verb, "--config", &file]);
+        let refused = run_clavigerd(&[verb, "--config", &file]);
         assert_eq!(refused.status.code(), Some(1));
-        let said = said(&refused.stderr);
-        assert!(said.contains("peer.key: other users can read it"), "{said}");
+        let stderr = lossy_string(&refused.stderr);
+        assert!(stderr.contains("peer.key: other users can read it"), "{stderr}");
     }
     assert!(!folder.path().join("data").exists(), "nothing was touched");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
 
     let mut daemon = Daemon::start(&["run", "--config", &file]);
-    daemon.until("node is up");
-    daemon.until("this node belongs to no cluster yet: `claviger operator init` starts a new one");
-    daemon.signal(Signal::HUP);
-    daemon.until("certificates were read again");
+    daemon.wait_for_log_line("node is up");
+    daemon.wait_for_log_line("this node belongs to no cluster yet: `claviger operator init` starts a new one");
+    daemon.send_signal(Signal::HUP);
+    daemon.wait_for_log_line("certificates were read again");
     fs::write(folder.path().join("dev/tls/server.pem"), "torn").unwrap();
-    daemon.signal(Signal::HUP);
-    daemon.until("the node keeps the old ones");
+    daemon.send_signal(Signal::HUP);
+    daemon.wait_for_log_line("the node keeps the old ones");
     assert!(daemon.stop(Signal::TERM).success());
 }
 
@@ -263,9 +271,9 @@ fn the_process_is_hardened() {
     let data = folder.path().join("dev");
     let mut daemon = Daemon::start(&["dev", "--data", data.to_str().unwrap(), "--listen", "127.0.0.1:0"]);
     // Both results are right: the machine decides whether memory can be locked.
-    let swap = daemon.until("swap");
-    daemon.until("every algorithm gives its known answer");
-    daemon.until("node is up");
+    let swap = daemon.wait_for_log_line("swap");
+    daemon.wait_for_log_line("every algorithm gives its known answer");
+    daemon.wait_for_log_line("node is up");
     let proc = format!("/proc/{}", daemon.child.id());
     let status = fs::read_to_string(format!("{proc}/status")).unwrap();
     let locked = status.lines().find_map(|line| line.strip_prefix("VmLck:")).unwrap().trim() != "0 kB";
@@ -283,29 +291,29 @@ fn the_process_is_hardened() {
 /// Service managers act on the exit status.
 #[test]
 fn every_released_exit_status_means_what_it_did() {
-    let folder = lived_in();
-    let file = configured(folder.path());
+    let folder = folder_with_dev_certificates();
+    let file = write_node_config(folder.path());
     let mut daemon = Daemon::start(&["run", "--config", &file]);
-    daemon.until("node is up");
+    daemon.wait_for_log_line("node is up");
     let stopped = daemon.stop(Signal::TERM);
-    let usage = output(&["run"]).status;
+    let usage = run_clavigerd(&["run"]).status;
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("cluster =", "clutser =")).unwrap();
-    let refused = output(&["run", "--config", &file]).status;
+    let refused = run_clavigerd(&["run", "--config", &file]).status;
     fs::write(&file, text).unwrap();
     for entry in fs::read_dir(folder.path().join("data/tables")).unwrap().map(|entry| entry.unwrap().path()) {
         if entry.file_name().unwrap().to_string_lossy().starts_with("MANIFEST") {
             fs::write(entry, "not what it was").unwrap();
         }
     }
-    let damaged = output(&["run", "--config", &file]).status;
+    let damaged = run_clavigerd(&["run", "--config", &file]).status;
     let ended = [("stopped", stopped), ("refused", refused), ("usage", usage), ("for people", damaged)];
     let lines = ended.map(|(what, status)| format!("exit-clavigerd {} {what}", status.code().unwrap()));
     claviger_compat::keeps_what_is_released(&["exit-clavigerd"], &lines.into());
 }
 
 #[test]
-fn the_release_is_printed() {
-    let printed = output(&["version"]);
-    assert_eq!(said(&printed.stdout), format!("clavigerd {}\n", env!("CARGO_PKG_VERSION")));
+fn version_verb_prints_the_version() {
+    let printed = run_clavigerd(&["version"]);
+    assert_eq!(lossy_string(&printed.stdout), format!("clavigerd {}\n", env!("CARGO_PKG_VERSION")));
 }

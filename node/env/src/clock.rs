@@ -9,5 +9,5 @@ pub trait Clock: Send + Sync + 'static {
 
     /// Time since some fixed point. It never goes back, and counts while the machine is suspended (`CLOCK_BOOTTIME`).
     /// For checks of freshness.
-    fn awake_and_asleep(&self) -> Duration;
+    fn boottime(&self) -> Duration;
 }

@@ -33,7 +33,7 @@ impl Space {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum DiskChange {
     Put(Space, Bytes, Bytes),
     /// Deletes a key, which need not exist.
     Delete(Space, Bytes),
@@ -43,20 +43,20 @@ pub enum Change {
 
 /// Changes that are applied in this order, all or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Batch(pub Vec<Change>);
+pub struct Batch(pub Vec<DiskChange>);
 
 impl Batch {
     pub fn put(&mut self, space: Space, key: impl Into<Bytes>, value: impl Into<Bytes>) -> &mut Self {
-        self.0.push(Change::Put(space, key.into(), value.into()));
+        self.0.push(DiskChange::Put(space, key.into(), value.into()));
         self
     }
     pub fn delete(&mut self, space: Space, key: impl Into<Bytes>) -> &mut Self {
-        self.0.push(Change::Delete(space, key.into()));
+        self.0.push(DiskChange::Delete(space, key.into()));
         self
     }
     /// Deletes every key in `from..to`.
     pub fn delete_range(&mut self, space: Space, from: impl Into<Bytes>, to: impl Into<Bytes>) -> &mut Self {
-        self.0.push(Change::DeleteRange(space, from.into(), to.into()));
+        self.0.push(DiskChange::DeleteRange(space, from.into(), to.into()));
         self
     }
     pub fn is_empty(&self) -> bool {
@@ -68,27 +68,27 @@ impl Batch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskFailed {
     /// The operation that failed.
-    pub doing: &'static str,
+    pub operation: &'static str,
     /// The operating system's message.
     pub cause: String,
 }
 
 impl fmt::Display for DiskFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the disk failed while {}: {}", self.doing, self.cause)
+        write!(f, "the disk failed while {}: {}", self.operation, self.cause)
     }
 }
 
 impl std::error::Error for DiskFailed {}
 
-pub type Pair = (Bytes, Bytes);
+pub type KeyValue = (Bytes, Bytes);
 
 /// Reads by key and in key order.
-pub trait Reading: Send + Sync {
+pub trait DiskReader: Send + Sync {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed>;
 
     /// Up to `limit` pairs with `from <= key < to`, in key order. Without `to`, up to the end of the space.
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed>;
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed>;
 }
 
 /// The node's disk.
@@ -96,13 +96,13 @@ pub trait Reading: Send + Sync {
 /// Contract, tested by [`contract`](crate::contract): a batch is applied as a whole or not at all, also after a crash.
 /// Batches are applied in the order of the calls of `write`, not of the first polls. A batch is durable and readable
 /// when its future completes. A pinned view never changes.
-pub trait Disk: Reading + 'static {
+pub trait Disk: DiskReader + 'static {
     /// Queues a batch immediately. The future completes when the batch is durable; dropping it does not cancel the
     /// batch.
     fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>>;
 
     /// A view of everything that is durable now.
-    fn pin(&self) -> Arc<dyn Reading>;
+    fn pin_view(&self) -> Arc<dyn DiskReader>;
 
     /// Completes when no table file contains values any more that were replaced or deleted before the call. Values in a
     /// pinned view may remain. A disk that keeps no such values need not implement this.
@@ -118,13 +118,13 @@ pub trait Disk: Reading + 'static {
     }
 
     /// Opens an append-only file, and creates it if it does not exist. Names match `[a-z0-9._-]+`.
-    fn open(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed>;
+    fn open_file(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed>;
 
     /// Names of all append-only files, in order.
-    fn files(&self) -> Result<Vec<String>, DiskFailed>;
+    fn list_files(&self) -> Result<Vec<String>, DiskFailed>;
 
     /// Deletes an append-only file. It must not be open.
-    fn remove(&self, name: &str) -> Result<(), DiskFailed>;
+    fn remove_file(&self, name: &str) -> Result<(), DiskFailed>;
 }
 
 pub trait AppendFile: Send + Sync {
@@ -146,7 +146,7 @@ pub trait AppendFile: Send + Sync {
     fn read_at(&self, offset: u64, count: usize) -> Result<Vec<u8>, DiskFailed>;
 
     /// Truncates the file to `length`. Only for a torn end that was found at start.
-    fn cut(&self, length: u64) -> Result<(), DiskFailed>;
+    fn truncate(&self, length: u64) -> Result<(), DiskFailed>;
 
     /// If an open file was deleted from the disk, writes it again, completely and durably. Returns true in that case.
     ///

@@ -7,13 +7,13 @@ pub trait Entropy: Send + Sync + 'static {
     fn fill(&self, out: &mut [u8]);
 }
 
-pub fn fresh<const N: usize>(entropy: &dyn Entropy) -> Fresh<N> {
+pub fn draw_fresh<const N: usize>(entropy: &dyn Entropy) -> Fresh<N> {
     let mut bytes = [0; N];
     entropy.fill(&mut bytes);
-    Fresh::drawn(bytes)
+    Fresh::from_entropy(bytes)
 }
 
 /// A separate random generator for one decision.
-pub fn drbg(entropy: &dyn Entropy) -> Drbg {
-    Drbg::grow(fresh(entropy))
+pub fn new_drbg(entropy: &dyn Entropy) -> Drbg {
+    Drbg::from_seed(draw_fresh(entropy))
 }

@@ -27,18 +27,18 @@ pub trait Hsm: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HsmFailed {
     /// The data was locked with another key or context, or was changed.
-    Foreign,
+    CannotDecrypt,
     /// The HSM does not work at the moment; the caller may try again. With its message.
-    Away(String),
+    Unavailable(String),
     /// An operator must act: the PIN is wrong, or there is no such key. Says what to do.
-    ForPeople(String),
+    NeedsOperator(String),
 }
 
 impl fmt::Display for HsmFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            HsmFailed::Foreign => f.write_str("its key cannot decrypt this"),
-            HsmFailed::Away(why) | HsmFailed::ForPeople(why) => f.write_str(why),
+            HsmFailed::CannotDecrypt => f.write_str("its key cannot decrypt this"),
+            HsmFailed::Unavailable(why) | HsmFailed::NeedsOperator(why) => f.write_str(why),
         }
     }
 }

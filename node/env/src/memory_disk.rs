@@ -1,6 +1,6 @@
 //! A disk in memory, for tests. It has no faults but one: it can be full. The simulator has a disk that fails in all ways.
 
-use crate::disk::{AppendFile, Batch, BoxFuture, Change, Disk, DiskFailed, Pair, Reading, Space};
+use crate::disk::{AppendFile, Batch, BoxFuture, Disk, DiskChange, DiskFailed, DiskReader, KeyValue, Space};
 use crate::runtime;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,9 +17,9 @@ impl MemoryPairs {
     pub fn apply(&mut self, batch: Batch) {
         for change in batch.0 {
             match change {
-                Change::Put(space, key, value) => drop(self.0.insert((space, key), value)),
-                Change::Delete(space, key) => drop(self.0.remove(&(space, key))),
-                Change::DeleteRange(space, from, to) => {
+                DiskChange::Put(space, key, value) => drop(self.0.insert((space, key), value)),
+                DiskChange::Delete(space, key) => drop(self.0.remove(&(space, key))),
+                DiskChange::DeleteRange(space, from, to) => {
                     self.0.retain(|(s, key), _| *s != space || *key < from || *key >= to);
                 }
             }
@@ -27,11 +27,11 @@ impl MemoryPairs {
     }
 }
 
-impl Reading for MemoryPairs {
+impl DiskReader for MemoryPairs {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
         Ok(self.0.get(&(space, Bytes::copy_from_slice(key))).cloned())
     }
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
         let is_inside = |key: &Bytes| to.is_none_or(|to| key[..] < *to);
         let pairs = self.0.range((space, Bytes::copy_from_slice(from))..);
         let pairs = pairs.take_while(|((s, key), _)| *s == space && is_inside(key));
@@ -74,11 +74,11 @@ impl MemoryDisk {
     }
 }
 
-impl Reading for MemoryDisk {
+impl DiskReader for MemoryDisk {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
         self.pairs.lock().read(space, key)
     }
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
         self.pairs.lock().scan(space, from, to, limit)
     }
 }
@@ -88,16 +88,16 @@ impl Disk for MemoryDisk {
         self.pairs.lock().apply(batch);
         Box::pin(simulate_sync())
     }
-    fn pin(&self) -> Arc<dyn Reading> {
+    fn pin_view(&self) -> Arc<dyn DiskReader> {
         Arc::new(self.pairs.lock().clone())
     }
-    fn open(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
+    fn open_file(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
         Ok(self.file(name))
     }
-    fn files(&self) -> Result<Vec<String>, DiskFailed> {
+    fn list_files(&self) -> Result<Vec<String>, DiskFailed> {
         Ok(self.files.lock().keys().cloned().collect())
     }
-    fn remove(&self, name: &str) -> Result<(), DiskFailed> {
+    fn remove_file(&self, name: &str) -> Result<(), DiskFailed> {
         let removed = self.files.lock().remove(name);
         assert!(removed.is_none_or(|file| Arc::strong_count(&file) == 1), "{name} is removed while it is open");
         Ok(())
@@ -112,7 +112,7 @@ pub struct MemoryFile {
 impl AppendFile for MemoryFile {
     fn append(&self, bytes: &[u8]) -> Result<(), DiskFailed> {
         if self.is_disk_full.load(Ordering::Relaxed) {
-            return Err(DiskFailed { doing: "appending", cause: "no room".into() });
+            return Err(DiskFailed { operation: "appending", cause: "no room".into() });
         }
         self.bytes.lock().extend_from_slice(bytes);
         Ok(())
@@ -126,7 +126,7 @@ impl AppendFile for MemoryFile {
     fn read_at(&self, offset: u64, count: usize) -> Result<Vec<u8>, DiskFailed> {
         Ok(self.bytes.lock().iter().skip(offset as usize).take(count).copied().collect())
     }
-    fn cut(&self, length: u64) -> Result<(), DiskFailed> {
+    fn truncate(&self, length: u64) -> Result<(), DiskFailed> {
         self.bytes.lock().truncate(length as usize);
         Ok(())
     }

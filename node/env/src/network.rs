@@ -16,7 +16,7 @@ pub struct PeerCertificate {
     pub key: VerifyingKey,
     /// The node number in its URI (`.../claviger/node/{number}`). Do not trust it until you have compared it with the
     /// member list.
-    pub claims: NodeId,
+    pub claimed_id: NodeId,
 }
 
 /// The type of a message between nodes. Each has one request format and one answer format.
@@ -70,29 +70,29 @@ pub struct Frame {
 
 /// Why a call failed. The peer may have acted on it anyway, except after `Refused`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CallFailed {
+pub enum PeerCallFailed {
     /// There is no connection, or it broke.
     Unreachable,
-    Late,
+    TimedOut,
     /// The peer refused the call: it is of another cluster, this node is not in its member list, or it cannot read the
     /// frame.
     Refused(String),
 }
 
-impl fmt::Display for CallFailed {
+impl fmt::Display for PeerCallFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CallFailed::Unreachable => f.write_str("the peer cannot be reached"),
-            CallFailed::Late => f.write_str("the peer did not answer in time"),
-            CallFailed::Refused(why) => write!(f, "the peer refused: {why}"),
+            PeerCallFailed::Unreachable => f.write_str("the peer cannot be reached"),
+            PeerCallFailed::TimedOut => f.write_str("the peer did not answer in time"),
+            PeerCallFailed::Refused(why) => write!(f, "the peer refused: {why}"),
         }
     }
 }
 
-impl std::error::Error for CallFailed {}
+impl std::error::Error for PeerCallFailed {}
 
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct PeerResponse {
     /// The peer that answered.
     pub from: PeerCertificate,
     pub body: Bytes,
@@ -100,7 +100,12 @@ pub struct Answer {
 
 pub trait Network: Send + Sync + 'static {
     /// Calls `to`, an address from the configuration or from a handshake, and waits at most `deadline`.
-    fn call(&self, to: &str, frame: Frame, deadline: Duration) -> BoxFuture<'static, Result<Answer, CallFailed>>;
+    fn call(
+        &self,
+        to: &str,
+        frame: Frame,
+        deadline: Duration,
+    ) -> BoxFuture<'static, Result<PeerResponse, PeerCallFailed>>;
 
     /// Finds out what listens at `to`, without trusting it, within `deadline`.
     fn probe(&self, _to: &str, _deadline: Duration) -> BoxFuture<'static, PortState> {
@@ -122,9 +127,9 @@ pub enum PortState {
 }
 
 /// Handles frames from other nodes.
-pub trait Listener: Send + Sync + 'static {
+pub trait PeerListener: Send + Sync + 'static {
     /// Answers one frame. An error is sent as [`PeerCallFailed::Refused`].
     fn handle(&self, from: PeerCertificate, frame: Frame) -> BoxFuture<'static, Result<Bytes, String>>;
 }
 
-pub type SharedListener = Arc<dyn Listener>;
+pub type SharedListener = Arc<dyn PeerListener>;

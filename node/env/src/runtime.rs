@@ -24,84 +24,84 @@ pub use tokio::time::error::Elapsed;
 pub use tokio::time::{Sleep, Timeout};
 
 /// The state that all tasks of a simulated node share.
-pub struct Context {
+pub struct NodeContext {
     id: u64,
-    stream: AtomicU64,
+    prng_state: AtomicU64,
     rate_ppm: i64,
     offset: Duration,
     epoch: tokio::time::Instant,
-    tasks: Mutex<Tasks>,
+    tasks: Mutex<NodeTasks>,
     /// If the node is stopped: the tasks to wake when it continues.
     stopped: Mutex<Option<Vec<Waker>>>,
-    starved: Starved,
+    starvation: Starvation,
 }
 
 /// Simulates a lack of processors: before one in `once_in` steps, a task waits for up to `us_max` microseconds. 0:
 /// never.
 #[derive(Default)]
-struct Starved {
+struct Starvation {
     once_in: AtomicU64,
     us_max: AtomicU64,
-    stream: AtomicU64,
+    prng_state: AtomicU64,
 }
 
-impl Starved {
+impl Starvation {
     /// How long a task must wait before its next step, if at all.
-    fn wait(&self) -> Option<Duration> {
+    fn next_delay(&self) -> Option<Duration> {
         let once_in = self.once_in.load(Ordering::Relaxed);
-        if once_in == 0 || !splitmix(&self.stream).is_multiple_of(once_in) {
+        if once_in == 0 || !splitmix(&self.prng_state).is_multiple_of(once_in) {
             return None;
         }
         let us_max = self.us_max.load(Ordering::Relaxed).max(1);
-        Some(Duration::from_micros(splitmix(&self.stream) % us_max))
+        Some(Duration::from_micros(splitmix(&self.prng_state) % us_max))
     }
 }
 
 #[derive(Default)]
-struct Tasks {
+struct NodeTasks {
     dead: bool,
     handles: Vec<AbortHandle>,
 }
 
 /// A task of a node. It makes no progress while the node is stopped or starved.
-struct Stoppable<F> {
-    at: Arc<Context>,
+struct StoppableTask<F> {
+    context: Arc<NodeContext>,
     task: Pin<Box<F>>,
-    waits: Option<Pin<Box<Sleep>>>,
+    delay: Option<Pin<Box<Sleep>>>,
 }
 
-impl<F: Future> Future for Stoppable<F> {
+impl<F: Future> Future for StoppableTask<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<F::Output> {
-        if let Some(waiting) = &mut *self.at.stopped.lock() {
+        if let Some(waiting) = &mut *self.context.stopped.lock() {
             waiting.push(cx.waker().clone());
             return Poll::Pending;
         }
-        if self.waits.is_none() {
-            self.waits = self.at.starved.wait().map(|wait| Box::pin(tokio::time::sleep(wait)));
+        if self.delay.is_none() {
+            self.delay = self.context.starvation.next_delay().map(|wait| Box::pin(tokio::time::sleep(wait)));
         }
-        if let Some(wait) = &mut self.waits {
+        if let Some(wait) = &mut self.delay {
             task::ready!(wait.as_mut().poll(cx));
-            self.waits = None;
+            self.delay = None;
         }
         self.task.as_mut().poll(cx)
     }
 }
 
-impl Context {
+impl NodeContext {
     /// The context of a node from its start to its end. `seed` starts its random stream. Its clock starts at `offset`
     /// and gains `rate_ppm` microseconds a second. Must be called inside a tokio runtime.
-    pub fn new(id: u64, seed: u64, rate_ppm: i64, offset: Duration) -> Arc<Context> {
-        Arc::new(Context {
+    pub fn new(id: u64, seed: u64, rate_ppm: i64, offset: Duration) -> Arc<NodeContext> {
+        Arc::new(NodeContext {
             id,
-            stream: AtomicU64::new(seed),
+            prng_state: AtomicU64::new(seed),
             rate_ppm,
             offset,
             epoch: tokio::time::Instant::now(),
             tasks: Mutex::default(),
             stopped: Mutex::new(None),
-            starved: Starved { stream: AtomicU64::new(seed ^ GOLDEN), ..Starved::default() },
+            starvation: Starvation { prng_state: AtomicU64::new(seed ^ GOLDEN_GAMMA), ..Starvation::default() },
         })
     }
 
@@ -115,8 +115,8 @@ impl Context {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        let task = Stoppable { at: self.clone(), task: Box::pin(future), waits: None };
-        let handle = tokio::spawn(HERE.scope(self.clone(), task));
+        let task = StoppableTask { context: self.clone(), task: Box::pin(future), delay: None };
+        let handle = tokio::spawn(CURRENT_CONTEXT.scope(self.clone(), task));
         let mut tasks = self.tasks.lock();
         if tasks.dead {
             handle.abort();
@@ -142,7 +142,7 @@ impl Context {
     }
 
     /// Continues the tasks of a stopped node.
-    pub fn go_on(&self) {
+    pub fn resume(&self) {
         let waiting = self.stopped.lock().take();
         waiting.into_iter().flatten().for_each(Waker::wake);
     }
@@ -150,8 +150,8 @@ impl Context {
     /// Delays tasks of the node, as on a machine with too few processors: before one in `once_in` steps, a task waits
     /// for up to `us_max` microseconds. `once_in` 0 ends this.
     pub fn starve(&self, once_in: u64, us_max: u64) {
-        self.starved.us_max.store(us_max, Ordering::Relaxed);
-        self.starved.once_in.store(once_in, Ordering::Relaxed);
+        self.starvation.us_max.store(us_max, Ordering::Relaxed);
+        self.starvation.once_in.store(once_in, Ordering::Relaxed);
     }
 
     pub fn is_stopped(&self) -> bool {
@@ -163,7 +163,7 @@ impl Context {
     }
 
     /// Time since the start of the node, by its own fast or slow clock.
-    fn stopwatch(&self) -> Duration {
+    fn local_elapsed(&self) -> Duration {
         let nanos = self.epoch.elapsed().as_nanos() as i128;
         let skewed = nanos + nanos * i128::from(self.rate_ppm) / MILLION;
         Duration::from_nanos(skewed.max(0) as u64) + self.offset
@@ -171,7 +171,7 @@ impl Context {
 
     /// Simulator time until this node's stopwatch has gained `local`. Rounded up: otherwise a task would wake too early
     /// and immediately sleep again.
-    fn worldly(&self, local: Duration) -> Duration {
+    fn to_simulator_duration(&self, local: Duration) -> Duration {
         if local.is_zero() {
             return local;
         }
@@ -232,11 +232,11 @@ impl Sub<Instant> for Instant {
 
 /// The current time on this node's stopwatch.
 pub fn now() -> Instant {
-    let since_start = match here() {
-        Some(context) => context.stopwatch(),
+    let since_start = match current_context() {
+        Some(context) => context.local_elapsed(),
         None => process_epoch().elapsed(),
     };
-    Instant(since_start + BEFORE_THE_START)
+    Instant(since_start + STOPWATCH_INITIAL_VALUE)
 }
 
 /// Runs `future` as a task of the caller's node.
@@ -245,7 +245,7 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    match here() {
+    match current_context() {
         Some(context) => context.spawn(future),
         None => tokio::spawn(future),
     }
@@ -253,7 +253,7 @@ where
 
 /// Waits for `duration` on this node's stopwatch.
 pub fn sleep(duration: Duration) -> Sleep {
-    tokio::time::sleep(worldly(duration))
+    tokio::time::sleep(to_simulator_duration(duration))
 }
 
 /// Waits until this node's stopwatch shows `instant`.
@@ -263,7 +263,7 @@ pub fn sleep_until(instant: Instant) -> Sleep {
 
 /// Polls `future` for at most `duration` on this node's stopwatch.
 pub fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
-    tokio::time::timeout(worldly(duration), future)
+    tokio::time::timeout(to_simulator_duration(duration), future)
 }
 
 /// Polls `future` until this node's stopwatch shows `instant`, at least once.
@@ -272,8 +272,8 @@ pub fn timeout_at<F: Future>(instant: Instant, future: F) -> Timeout<F> {
 }
 
 /// Runs a long computation on another thread, so that it delays no task. A simulated node runs it in place.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    if here().is_some() {
+pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    if current_context().is_some() {
         return work();
     }
     match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
@@ -289,15 +289,15 @@ pub async fn yield_now() {
 }
 
 /// The context of the caller's node; none in the daemon.
-pub fn here() -> Option<Arc<Context>> {
-    HERE.try_with(Arc::clone).ok()
+pub fn current_context() -> Option<Arc<NodeContext>> {
+    CURRENT_CONTEXT.try_with(Arc::clone).ok()
 }
 
 /// A random number to spread retries and elections. Not for secrets: use [`crate::entropy`].
 pub fn jitter() -> u64 {
-    match here() {
-        Some(context) => splitmix(&context.stream),
-        None => splitmix(PROCESS_STREAM.get_or_init(|| AtomicU64::new(RandomState::new().hash_one(0_u8)))),
+    match current_context() {
+        Some(context) => splitmix(&context.prng_state),
+        None => splitmix(PROCESS_PRNG_STATE.get_or_init(|| AtomicU64::new(RandomState::new().hash_one(0_u8)))),
     }
 }
 
@@ -321,8 +321,8 @@ impl TryRng for Jitter {
     }
 }
 
-fn worldly(local: Duration) -> Duration {
-    here().map_or(local, |context| context.worldly(local))
+fn to_simulator_duration(local: Duration) -> Duration {
+    current_context().map_or(local, |context| context.to_simulator_duration(local))
 }
 
 fn process_epoch() -> tokio::time::Instant {
@@ -331,37 +331,37 @@ fn process_epoch() -> tokio::time::Instant {
 
 /// SplitMix64 (Steele, Lea and Flood, 2014).
 fn splitmix(state: &AtomicU64) -> u64 {
-    let mut z = state.fetch_add(GOLDEN, Ordering::Relaxed).wrapping_add(GOLDEN);
+    let mut z = state.fetch_add(GOLDEN_GAMMA, Ordering::Relaxed).wrapping_add(GOLDEN_GAMMA);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
 }
 
-tokio::task_local! { static HERE: Arc<Context>; }
+tokio::task_local! { static CURRENT_CONTEXT: Arc<NodeContext>; }
 
 static PROCESS_EPOCH: OnceLock<tokio::time::Instant> = OnceLock::new();
-static PROCESS_STREAM: OnceLock<AtomicU64> = OnceLock::new();
+static PROCESS_PRNG_STATE: OnceLock<AtomicU64> = OnceLock::new();
 
 /// Initial value of a stopwatch, so that subtracting a lease from an early instant does not go below zero.
-const BEFORE_THE_START: Duration = Duration::from_secs(3_600);
+const STOPWATCH_INITIAL_VALUE: Duration = Duration::from_secs(3_600);
 /// Number of task handles after which those of finished tasks are removed.
 const HANDLES_BEFORE_SWEEP: usize = 512;
 const MILLION: i128 = 1_000_000;
-const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
+const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn paused(future: impl Future<Output = ()>) {
+    fn run_with_paused_time(future: impl Future<Output = ()>) {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_time().start_paused(true).build().unwrap().block_on(future);
     }
 
     #[test]
-    fn a_fast_clock_sleeps_less_of_the_worlds_time() {
-        paused(async {
-            let fast = Context::new(1, 0, 100_000, Duration::from_secs(7));
+    fn fast_clock_sleeps_for_less_simulator_time() {
+        run_with_paused_time(async {
+            let fast = NodeContext::new(1, 0, 100_000, Duration::from_secs(7));
             let start = tokio::time::Instant::now();
             let local = fast.spawn(async {
                 let before = now();
@@ -375,10 +375,10 @@ mod tests {
     }
 
     #[test]
-    fn nobody_wakes_before_the_instant() {
-        paused(async {
+    fn sleep_until_never_wakes_early() {
+        run_with_paused_time(async {
             for rate in [-20_000, -777, 0, 333, 19_999] {
-                let node = Context::new(1, 0, rate, Duration::from_nanos(7));
+                let node = NodeContext::new(1, 0, rate, Duration::from_nanos(7));
                 let early = node.spawn(async {
                     let mut early = 0;
                     for n in 1..500 {
@@ -394,9 +394,9 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_node_does_nothing_more() {
-        paused(async {
-            let node = Context::new(1, 0, 0, Duration::ZERO);
+    fn killed_node_runs_no_more_tasks() {
+        run_with_paused_time(async {
+            let node = NodeContext::new(1, 0, 0, Duration::ZERO);
             let counted = Arc::new(AtomicU64::new(0));
             let inner = counted.clone();
             let outer = node.spawn(async move {
@@ -418,9 +418,9 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_node_does_nothing_until_it_goes_on() {
-        paused(async {
-            let node = Context::new(1, 0, 0, Duration::ZERO);
+    fn stopped_node_runs_no_tasks_until_resumed() {
+        run_with_paused_time(async {
+            let node = NodeContext::new(1, 0, 0, Duration::ZERO);
             let counted = Arc::new(AtomicU64::new(0));
             let inner = counted.clone();
             let ticking = node.spawn(async move {
@@ -434,17 +434,17 @@ mod tests {
             node.stop();
             sleep(Duration::from_secs(60)).await;
             assert_eq!(counted.load(Ordering::Relaxed), 3);
-            node.go_on();
-            let late = ticking.await.unwrap() - Instant(BEFORE_THE_START);
+            node.resume();
+            let late = ticking.await.unwrap() - Instant(STOPWATCH_INITIAL_VALUE);
             assert_eq!((counted.load(Ordering::Relaxed), late.as_secs()), (10, 60));
         });
     }
 
     #[test]
-    fn a_starved_node_does_the_same_later() {
-        paused(async {
+    fn starved_node_finishes_its_tasks_later() {
+        run_with_paused_time(async {
             let steps = |us_max| {
-                let node = Context::new(1, 3, 0, Duration::ZERO);
+                let node = NodeContext::new(1, 3, 0, Duration::ZERO);
                 node.starve(4, us_max);
                 node.spawn(async {
                     let before = now();
@@ -460,10 +460,10 @@ mod tests {
     }
 
     #[test]
-    fn equal_seeds_give_equal_streams() {
-        paused(async {
+    fn equal_seeds_give_equal_jitter() {
+        run_with_paused_time(async {
             let draw = |seed| {
-                let node = Context::new(1, seed, 0, Duration::ZERO);
+                let node = NodeContext::new(1, seed, 0, Duration::ZERO);
                 node.spawn(async { [jitter(), jitter(), jitter()] })
             };
             let (a, b, c) = (draw(5).await.unwrap(), draw(5).await.unwrap(), draw(6).await.unwrap());

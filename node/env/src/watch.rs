@@ -23,20 +23,20 @@ impl fmt::Display for Closed {
 impl std::error::Error for Closed {}
 
 pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
-    let state = State { edition: 0, senders: 1, receivers: 1, next_ticket: 0, waiting: BTreeMap::new() };
-    let shared = Arc::new(Shared { value: RwLock::new(value), state: Mutex::new(state) });
+    let state = ChannelState { version: 0, senders: 1, receivers: 1, next_ticket: 0, waiting: BTreeMap::new() };
+    let shared = Arc::new(SharedChannel { value: RwLock::new(value), state: Mutex::new(state) });
     (Sender(shared.clone()), Receiver { shared, seen: 0 })
 }
 
-struct Shared<T> {
+struct SharedChannel<T> {
     /// Code that needs both locks takes this one before `state`.
     value: RwLock<T>,
-    state: Mutex<State>,
+    state: Mutex<ChannelState>,
 }
 
-struct State {
+struct ChannelState {
     /// Incremented by every change.
-    edition: u64,
+    version: u64,
     senders: usize,
     receivers: usize,
     next_ticket: u64,
@@ -44,9 +44,9 @@ struct State {
     waiting: BTreeMap<u64, Waker>,
 }
 
-impl<T> Shared<T> {
+impl<T> SharedChannel<T> {
     /// Changes the value, and wakes all receivers if `change` returns true.
-    fn change(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
+    fn modify_and_notify(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let waiting = {
             let mut value = self.value.write();
             if !change(&mut value) {
@@ -55,7 +55,7 @@ impl<T> Shared<T> {
             // Must happen while `value` is locked: a receiver that read the new value with the old version would be
             // woken again for the change that it has just read.
             let mut state = self.state.lock();
-            state.edition += 1;
+            state.version += 1;
             std::mem::take(&mut state.waiting)
         };
         waiting.into_values().for_each(Waker::wake);
@@ -63,7 +63,7 @@ impl<T> Shared<T> {
     }
 }
 
-pub struct Sender<T>(Arc<Shared<T>>);
+pub struct Sender<T>(Arc<SharedChannel<T>>);
 
 impl<T> Sender<T> {
     /// Replaces the value and wakes all receivers. Returns the value as an error if there is no receiver.
@@ -77,7 +77,7 @@ impl<T> Sender<T> {
 
     /// Replaces the value, even without receivers, and wakes all of them.
     pub fn replace(&self, value: T) {
-        self.0.change(|old| {
+        self.0.modify_and_notify(|old| {
             *old = value;
             true
         });
@@ -85,7 +85,7 @@ impl<T> Sender<T> {
 
     /// Changes the value in place, and wakes all receivers if `modify` returns true.
     pub fn modify(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
-        self.0.change(modify)
+        self.0.modify_and_notify(modify)
     }
 
     /// Locks the value for reading. It cannot change until the result is dropped.
@@ -97,7 +97,7 @@ impl<T> Sender<T> {
     pub fn subscribe(&self) -> Receiver<T> {
         let mut state = self.0.state.lock();
         state.receivers += 1;
-        Receiver { shared: self.0.clone(), seen: state.edition }
+        Receiver { shared: self.0.clone(), seen: state.version }
     }
 }
 
@@ -123,7 +123,7 @@ impl<T> Drop for Sender<T> {
 }
 
 pub struct Receiver<T> {
-    shared: Arc<Shared<T>>,
+    shared: Arc<SharedChannel<T>>,
     seen: u64,
 }
 
@@ -141,12 +141,12 @@ impl<T> Receiver<T> {
     /// Reads the value and marks it as seen.
     pub fn borrow_and_update(&mut self) -> Ref<'_, T> {
         let value = self.shared.value.read();
-        self.seen = self.shared.state.lock().edition;
+        self.seen = self.shared.state.lock().version;
         Ref(value)
     }
 
     /// Waits until `pick` returns a result for the current value, and returns that result.
-    pub async fn until<R>(&mut self, mut pick: impl FnMut(&T) -> Option<R>) -> Result<R, Closed> {
+    pub async fn wait_for<R>(&mut self, mut pick: impl FnMut(&T) -> Option<R>) -> Result<R, Closed> {
         loop {
             if let Some(answer) = pick(&self.borrow_and_update()) {
                 return Ok(answer);
@@ -191,8 +191,8 @@ impl<T> Future for Changed<'_, T> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let shared = self.receiver.shared.clone();
         let mut state = shared.state.lock();
-        if state.edition != self.receiver.seen {
-            self.receiver.seen = state.edition;
+        if state.version != self.receiver.seen {
+            self.receiver.seen = state.version;
             return Poll::Ready(Ok(()));
         }
         if state.senders == 0 {
@@ -219,22 +219,22 @@ mod tests {
     use futures_util::task::{noop_waker, noop_waker_ref};
     use std::task::Wake;
 
-    struct Note(u8, Arc<Mutex<Vec<u8>>>);
+    struct RecordingWaker(u8, Arc<Mutex<Vec<u8>>>);
 
-    impl Wake for Note {
+    impl Wake for RecordingWaker {
         fn wake(self: Arc<Self>) {
             self.1.lock().push(self.0);
         }
     }
 
     #[test]
-    fn who_waited_first_is_woken_first() {
+    fn receivers_are_woken_in_the_order_they_began_to_wait() {
         let (tx, rx) = channel(0);
         let woken = Arc::new(Mutex::new(Vec::new()));
         let mut receivers = [rx.clone(), rx.clone(), rx];
         let mut waits: Vec<_> = receivers.iter_mut().map(Receiver::changed).collect();
         for (wait, name) in [(1, b'b'), (0, b'a'), (2, b'c')] {
-            let waker = Waker::from(Arc::new(Note(name, woken.clone())));
+            let waker = Waker::from(Arc::new(RecordingWaker(name, woken.clone())));
             assert!(Pin::new(&mut waits[wait]).poll(&mut Context::from_waker(&waker)).is_pending());
         }
         tx.replace(1);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_seen_once_and_a_gone_sender_is_told() {
+    fn receiver_sees_change_once_and_notices_dropped_sender() {
         let (tx, mut rx) = channel(0);
         let waker = noop_waker();
         let mut cx = Context::from_waker(&waker);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_was_read_is_not_told_again() {
+    fn receiver_is_not_notified_of_a_value_it_has_read() {
         const CHANGES: u32 = 200_000;
         let (tx, mut rx) = channel(0);
         std::thread::scope(|scope| {
@@ -270,8 +270,8 @@ mod tests {
                 if read == CHANGES {
                     break;
                 }
-                let told = Pin::new(&mut rx.changed()).poll(&mut cx);
-                if told.is_ready() {
+                let polled = Pin::new(&mut rx.changed()).poll(&mut cx);
+                if polled.is_ready() {
                     assert!(*rx.borrow() > read, "told of {read} twice");
                 }
             }
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_given_up_leaves_nothing_behind() {
+    fn dropped_wait_removes_its_waker() {
         let (tx, mut rx) = channel(0);
         let waker = noop_waker();
         assert!(Pin::new(&mut rx.changed()).poll(&mut Context::from_waker(&waker)).is_pending());

@@ -2,37 +2,37 @@
 
 use crate::keys::{NOT_SYMMETRIC, ONLY_NEWEST, SOFTWARE};
 use crate::names::KeyPath;
-use crate::{Answer, v1};
-use claviger_core::ciphertext::{Ciphertext, Context, PLAINTEXT_BYTES_MAX};
+use crate::{CallResult, v1};
+use claviger_core::ciphertext::{Ciphertext, EncryptionContext, PLAINTEXT_BYTES_MAX};
 use claviger_core::crypto::sha256;
 use claviger_core::error::InvalidRequest::{self, BadField, FieldTooLong};
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{DecryptRequest, EncryptRequest, RANDOM_BYTES_MAX, ReadOptions};
 use claviger_server::{Session, call};
 
-pub async fn encrypt(session: &Session, req: v1::EncryptRequest) -> Answer<v1::EncryptResponse> {
+pub async fn encrypt(session: &Session, req: v1::EncryptRequest) -> CallResult<v1::EncryptResponse> {
     call!(session, Encrypt, |service, ctx| {
-        let (key, version) = KeyPath::with_version(&req.name)?;
+        let (key, version) = KeyPath::parse_with_optional_version(&req.name)?;
         if req.plaintext.len() > PLAINTEXT_BYTES_MAX {
             return Err(FieldTooLong("plaintext", PLAINTEXT_BYTES_MAX).into());
         }
-        verify("plaintext_crc32c", &req.plaintext, req.plaintext_crc32c)?;
-        let context = context(&req.additional_authenticated_data, req.additional_authenticated_data_crc32c)?;
-        let ours = EncryptRequest {
+        verify_checksum("plaintext_crc32c", &req.plaintext, req.plaintext_crc32c)?;
+        let context = context_from_aad(&req.additional_authenticated_data, req.additional_authenticated_data_crc32c)?;
+        let service_request = EncryptRequest {
             name: key.name.clone(),
-            plaintext: SecretBytes::take(req.plaintext),
+            plaintext: SecretBytes::from_vec(req.plaintext),
             context,
             read: ReadOptions::default(),
         };
-        let (made, _) = service.encrypt(ctx, ours).await?;
-        Ciphertext::parse(&made.ciphertext).map_err(|_| NOT_SYMMETRIC)?;
-        if version.is_some_and(|version| version != made.version) {
+        let (encrypted, _) = service.encrypt(ctx, service_request).await?;
+        Ciphertext::parse(&encrypted.ciphertext).map_err(|_| NOT_SYMMETRIC)?;
+        if version.is_some_and(|version| version != encrypted.version) {
             return Err(ONLY_NEWEST.into());
         }
         Ok(v1::EncryptResponse {
-            name: key.version(made.version),
-            ciphertext_crc32c: checksum(&made.ciphertext),
-            ciphertext: made.ciphertext,
+            name: key.version_path(encrypted.version),
+            ciphertext_crc32c: checksum(&encrypted.ciphertext),
+            ciphertext: encrypted.ciphertext,
             verified_plaintext_crc32c: req.plaintext_crc32c.is_some(),
             verified_additional_authenticated_data_crc32c: req.additional_authenticated_data_crc32c.is_some(),
             protection_level: SOFTWARE,
@@ -40,22 +40,22 @@ pub async fn encrypt(session: &Session, req: v1::EncryptRequest) -> Answer<v1::E
     })
 }
 
-pub async fn decrypt(session: &Session, req: v1::DecryptRequest) -> Answer<v1::DecryptResponse> {
+pub async fn decrypt(session: &Session, req: v1::DecryptRequest) -> CallResult<v1::DecryptResponse> {
     call!(session, Decrypt, |service, ctx| {
         let name = KeyPath::parse(&req.name)?.name;
-        verify("ciphertext_crc32c", &req.ciphertext, req.ciphertext_crc32c)?;
-        let context = context(&req.additional_authenticated_data, req.additional_authenticated_data_crc32c)?;
-        let (done, _) = service
+        verify_checksum("ciphertext_crc32c", &req.ciphertext, req.ciphertext_crc32c)?;
+        let context = context_from_aad(&req.additional_authenticated_data, req.additional_authenticated_data_crc32c)?;
+        let (decrypted, _) = service
             .decrypt(
                 ctx,
                 DecryptRequest { name, ciphertext: req.ciphertext, version: 0, context, read: ReadOptions::default() },
             )
             .await?;
-        let plaintext = done.plaintext.expose_owned();
+        let plaintext = decrypted.plaintext.expose_owned();
         Ok(v1::DecryptResponse {
             plaintext_crc32c: checksum(&plaintext),
             plaintext,
-            used_primary: done.is_primary,
+            used_primary: decrypted.is_primary,
             protection_level: SOFTWARE,
         })
     })
@@ -64,7 +64,7 @@ pub async fn decrypt(session: &Session, req: v1::DecryptRequest) -> Answer<v1::D
 pub async fn generate_random_bytes(
     session: &Session,
     req: v1::GenerateRandomBytesRequest,
-) -> Answer<v1::GenerateRandomBytesResponse> {
+) -> CallResult<v1::GenerateRandomBytesResponse> {
     call!(session, GenerateRandomBytes, |service, ctx| {
         if ![0, SOFTWARE].contains(&req.protection_level) {
             let why = "must be SOFTWARE: as for `claviger random`, the bytes come from the node, not from an HSM";
@@ -79,20 +79,20 @@ pub async fn generate_random_bytes(
 }
 
 /// The data may have 64 KiB and a context only 8, so the context holds its digest. Stored ciphertexts depend on this.
-fn context(data: &[u8], given: Option<i64>) -> Result<Context, InvalidRequest> {
+fn context_from_aad(data: &[u8], given: Option<i64>) -> Result<EncryptionContext, InvalidRequest> {
     if data.len() > PLAINTEXT_BYTES_MAX {
         return Err(FieldTooLong("additional_authenticated_data", PLAINTEXT_BYTES_MAX));
     }
-    verify("additional_authenticated_data_crc32c", data, given)?;
+    verify_checksum("additional_authenticated_data_crc32c", data, given)?;
     let pair = (!data.is_empty()).then(|| ("aad_sha256", sha256(&[data]).to_string()));
-    Ok(Context::new(pair.as_slice()).expect("one short pair at most"))
+    Ok(EncryptionContext::new(pair.as_slice()).expect("one short pair at most"))
 }
 
 fn checksum(bytes: &[u8]) -> Option<i64> {
     Some(crc32c::crc32c(bytes).into())
 }
 
-fn verify(field: &'static str, bytes: &[u8], given: Option<i64>) -> Result<(), InvalidRequest> {
+fn verify_checksum(field: &'static str, bytes: &[u8], given: Option<i64>) -> Result<(), InvalidRequest> {
     if given.is_none() || given == checksum(bytes) {
         Ok(())
     } else {

@@ -1,12 +1,12 @@
 //! Fuzz target for requests that create a key: the key must be found under the same name, and be listed in its ring.
 
-use crate::names::{KeyPath, Ring};
+use crate::names::{KeyPath, KeyRingPath};
 use crate::{keys, v1};
 use prost::Message;
 
 type Target = (&'static str, fn(&[u8]));
 
-pub const TARGETS: &[Target] = &[("google", create)];
+pub const TARGETS: &[Target] = &[("google", fuzz_create_key)];
 
 pub fn seeds() -> Vec<Vec<u8>> {
     let rotation_period = Some(prost_types::Duration { seconds: 86_400, nanos: 1 });
@@ -26,17 +26,17 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ["default", "shop"].map(|ring| request(ring).encode_to_vec()).into()
 }
 
-fn create(bytes: &[u8]) {
+fn fuzz_create_key(bytes: &[u8]) {
     let Ok(req) = v1::CreateCryptoKeyRequest::decode(bytes) else { return };
-    let (Ok(ring), Ok((key, _))) = (Ring::parse(&req.parent), keys::create_request(req)) else { return };
+    let (Ok(ring), Ok((key, _))) = (KeyRingPath::parse(&req.parent), keys::parse_create_request(req)) else { return };
     assert!(
-        KeyPath::with_version(&key.version(7))
+        KeyPath::parse_with_optional_version(&key.version_path(7))
             .is_ok_and(|(again, version)| again.name == key.name && version == Some(7))
     );
-    assert!(ring.find(&key.name).is_some_and(|found| found.path == key.path));
+    assert!(ring.path_if_in_ring(&key.name).is_some_and(|found| found.path == key.path));
 }
 
 #[test]
-fn holds_for_seeds_and_mutants() {
-    claviger_fuzz::exercise(TARGETS, &seeds(), 20_000);
+fn fuzz_targets_pass_on_seeds_and_mutants() {
+    claviger_fuzz::run_targets(TARGETS, &seeds(), 20_000);
 }

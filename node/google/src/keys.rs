@@ -1,14 +1,14 @@
 //! Key rings, keys and versions. Only AES keys are shown. Every key ring exists, and none is stored.
 
-use crate::names::{KeyPath, Ring};
-use crate::{Answer, v1};
+use crate::names::{KeyPath, KeyRingPath};
+use crate::{CallResult, v1};
 use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
 use claviger_core::error::InvalidRequest::{self, BadField};
 use claviger_core::key::{Algorithm, KeyRecord, KeyState, KeyVersion, LABELS_MAX, Labels, VersionState};
 use claviger_core::name::Digest;
 use claviger_core::time::UnixMs;
 use claviger_server::service::{
-    CreateRequest, KeyPage, KeyRequest, ListRequest, ReadOptions, UpdateRequest, VersionRequest,
+    CreateKeyParams, KeyPage, KeyRequest, KeyVersionRequest, ListKeysParams, ReadOptions, UpdateKeyParams,
 };
 use claviger_server::{Session, call};
 use std::time::{Duration, UNIX_EPOCH};
@@ -28,41 +28,43 @@ const COUNTED_PAGES_MAX: usize = 40;
 /// The end of the year 9999, where the range of a protobuf Timestamp ends.
 const TIMESTAMP_SECONDS_MAX: i64 = 253_402_300_799;
 
-pub const NOT_SYMMETRIC: InvalidRequest = InvalidRequest::Unmet("only AES keys are served through Google's API");
+pub const NOT_SYMMETRIC: InvalidRequest =
+    InvalidRequest::FailedPrecondition("only AES keys are served through Google's API");
 pub const ONLY_NEWEST: InvalidRequest =
-    InvalidRequest::Unmet("the newest version is always the primary one, and only it encrypts");
+    InvalidRequest::FailedPrecondition("the newest version is always the primary one, and only it encrypts");
 const KEY_DISABLED: InvalidRequest =
-    InvalidRequest::Unmet("the whole key is disabled: an administrator runs `claviger key enable` first");
-const RETIRED: InvalidRequest = InvalidRequest::Unmet(
+    InvalidRequest::FailedPrecondition("the whole key is disabled: an administrator runs `claviger key enable` first");
+const RETIRED: InvalidRequest = InvalidRequest::FailedPrecondition(
     "this version is retired: an administrator lowers `claviger key update --min-decrypt-version` first",
 );
 const BAD_TOKEN: InvalidRequest = BadField("page_token", "must be that of the page before");
 
-type Parsed<T> = Result<T, InvalidRequest>;
+type ParseResult<T> = Result<T, InvalidRequest>;
 
-pub async fn create_key_ring(session: &Session, req: v1::CreateKeyRingRequest) -> Answer<v1::KeyRing> {
+pub async fn create_key_ring(session: &Session, req: v1::CreateKeyRingRequest) -> CallResult<v1::KeyRing> {
     get_key_ring(session, v1::GetRequest { name: format!("{}/keyRings/{}", req.parent, req.key_ring_id) }).await
 }
 
-pub async fn get_key_ring(session: &Session, req: v1::GetRequest) -> Answer<v1::KeyRing> {
+pub async fn get_key_ring(session: &Session, req: v1::GetRequest) -> CallResult<v1::KeyRing> {
     session.caller()?;
-    Ok(v1::KeyRing { name: Ring::parse(&req.name)?.path })
+    Ok(v1::KeyRing { name: KeyRingPath::parse(&req.name)?.path })
 }
 
-pub async fn create_crypto_key(session: &Session, req: v1::CreateCryptoKeyRequest) -> Answer<v1::CryptoKey> {
+pub async fn create_crypto_key(session: &Session, req: v1::CreateCryptoKeyRequest) -> CallResult<v1::CryptoKey> {
     call!(session, CreateKey, |service, ctx| {
-        let (path, ours) = create_request(req)?;
-        Ok(key_out(&path, &service.create_key(ctx, ours).await?.0))
+        let (path, service_request) = parse_create_request(req)?;
+        Ok(key_to_proto(&path, &service.create_key(ctx, service_request).await?.0))
     })
 }
 
-pub fn create_request(req: v1::CreateCryptoKeyRequest) -> Parsed<(KeyPath, CreateRequest)> {
-    let (path, key) = (Ring::parse(&req.parent)?.key(&req.crypto_key_id)?, req.crypto_key.unwrap_or_default());
+pub fn parse_create_request(req: v1::CreateCryptoKeyRequest) -> ParseResult<(KeyPath, CreateKeyParams)> {
+    let (path, key) =
+        (KeyRingPath::parse(&req.parent)?.key_path(&req.crypto_key_id)?, req.crypto_key.unwrap_or_default());
     let template = key.version_template.unwrap_or_default();
     if key.purpose != ENCRYPT_DECRYPT {
         return Err(BadField("purpose", "must be ENCRYPT_DECRYPT"));
     }
-    refuse([
+    refuse_unsupported_fields([
         ("this protection_level", ![0, SOFTWARE].contains(&template.protection_level)),
         ("this algorithm", ![0, SYMMETRIC_ENCRYPTION].contains(&template.algorithm)),
         ("import_only", key.import_only),
@@ -72,43 +74,45 @@ pub fn create_request(req: v1::CreateCryptoKeyRequest) -> Parsed<(KeyPath, Creat
         ("trusted_wrapping_enabled", req.trusted_wrapping_enabled),
     ])?;
     let options = KeyOptions {
-        rotation_period_ms: milliseconds("rotation_period", key.rotation_period)?,
-        next_rotation: next_rotation(&key)?,
-        destroy_wait_ms: milliseconds("destroy_scheduled_duration", key.destroy_scheduled_duration)?,
+        rotation_period_ms: parse_duration_ms("rotation_period", key.rotation_period)?,
+        next_rotation: parse_next_rotation(&key)?,
+        destroy_wait_ms: parse_duration_ms("destroy_scheduled_duration", key.destroy_scheduled_duration)?,
         ..KeyOptions::default()
     };
-    let ours = CreateRequest {
+    let service_request = CreateKeyParams {
         name: path.name.clone(),
         algorithm: Algorithm::Aes256Gcm,
-        labels: labels(&key)?,
+        labels: parse_labels(&key)?,
         options,
-        request: None,
+        idempotency_key: None,
     };
-    Ok((path, ours))
+    Ok((path, service_request))
 }
 
-async fn get(session: &Session, path: &KeyPath) -> Answer<KeyRecord> {
+async fn get_aes_key(session: &Session, path: &KeyPath) -> CallResult<KeyRecord> {
     call!(session, GetKey, |service, ctx| {
         let ((key, _), ..) = service.get_key(ctx, (path.name.clone(), ReadOptions::default())).await?;
         if key.algorithm == Algorithm::Aes256Gcm { Ok(key) } else { Err(NOT_SYMMETRIC.into()) }
     })
 }
 
-pub async fn get_crypto_key(session: &Session, req: v1::GetRequest) -> Answer<v1::CryptoKey> {
+pub async fn get_crypto_key(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKey> {
     let path = KeyPath::parse(&req.name)?;
-    Ok(key_out(&path, &get(session, &path).await?))
+    Ok(key_to_proto(&path, &get_aes_key(session, &path).await?))
 }
 
 /// Keys of other rings are left out of a page, so it may be empty although more follow.
-pub async fn list_crypto_keys(session: &Session, req: v1::ListRequest) -> Answer<v1::ListCryptoKeysResponse> {
+pub async fn list_crypto_keys(session: &Session, req: v1::ListRequest) -> CallResult<v1::ListCryptoKeysResponse> {
     call!(session, ListKeys, |service, ctx| {
-        let (ring, (limit, token)) = (Ring::parse(&req.parent)?, page::<KeysToken>(&req)?);
+        let (ring, (limit, token)) = (KeyRingPath::parse(&req.parent)?, parse_paging::<KeysPageToken>(&req)?);
         let read = |limit, after| {
-            service
-                .list_keys(ctx, ListRequest { tenant: ring.tenant.clone(), limit, after, read: ReadOptions::default() })
+            service.list_keys(
+                ctx,
+                ListKeysParams { tenant: ring.tenant.clone(), limit, after, read: ReadOptions::default() },
+            )
         };
         let page = read(limit, token.as_ref().map(|token| token.after.0)).await?;
-        let crypto_keys: Vec<_> = in_ring(&ring, &page).map(|(path, key)| key_out(&path, key)).collect();
+        let crypto_keys: Vec<_> = keys_in_ring(&ring, &page).map(|(path, key)| key_to_proto(&path, key)).collect();
         let total_size = match token {
             Some(token) => token.total_size,
             None => {
@@ -116,7 +120,7 @@ pub async fn list_crypto_keys(session: &Session, req: v1::ListRequest) -> Answer
                 for _ in 0..COUNTED_PAGES_MAX {
                     let Some(after) = next else { break };
                     let more = read(PAGE_MAX, Some(after)).await?;
-                    (count, next) = (count + in_ring(&ring, &more).count(), more.next);
+                    (count, next) = (count + keys_in_ring(&ring, &more).count(), more.next);
                 }
                 if next.is_none() { count as i32 } else { 0 }
             }
@@ -126,38 +130,38 @@ pub async fn list_crypto_keys(session: &Session, req: v1::ListRequest) -> Answer
     })
 }
 
-fn in_ring<'a>(ring: &'a Ring, page: &'a KeyPage) -> impl Iterator<Item = (KeyPath, &'a KeyRecord)> {
+fn keys_in_ring<'a>(ring: &'a KeyRingPath, page: &'a KeyPage) -> impl Iterator<Item = (KeyPath, &'a KeyRecord)> {
     let keys = page.keys.iter().filter(|(key, _)| key.algorithm == Algorithm::Aes256Gcm);
-    keys.filter_map(|(key, _)| Some((ring.find(&key.name)?, key)))
+    keys.filter_map(|(key, _)| Some((ring.path_if_in_ring(&key.name)?, key)))
 }
 
 /// Carries the count along, so that only the first page reads the whole tenant.
-struct KeysToken {
+struct KeysPageToken {
     after: Digest,
     total_size: i32,
 }
 
-impl std::str::FromStr for KeysToken {
+impl std::str::FromStr for KeysPageToken {
     type Err = ();
 
     /// A token of 0.2.0 has no count.
-    fn from_str(text: &str) -> Result<KeysToken, ()> {
+    fn from_str(text: &str) -> Result<KeysPageToken, ()> {
         let (after, total_size) = text.split_once('.').unwrap_or((text, "0"));
-        Ok(KeysToken { after: after.parse().map_err(drop)?, total_size: total_size.parse().map_err(drop)? })
+        Ok(KeysPageToken { after: after.parse().map_err(drop)?, total_size: total_size.parse().map_err(drop)? })
     }
 }
 
-pub async fn update_crypto_key(session: &Session, req: v1::UpdateCryptoKeyRequest) -> Answer<v1::CryptoKey> {
+pub async fn update_crypto_key(session: &Session, req: v1::UpdateCryptoKeyRequest) -> CallResult<v1::CryptoKey> {
     let (key, mut change) = (req.crypto_key.unwrap_or_default(), UpdateKeyRequest::default());
     let mut clears_time = false;
     for field in req.update_mask.unwrap_or_default().paths {
         match field.as_str() {
-            "labels" => change.labels = Some(labels(&key)?),
+            "labels" => change.labels = Some(parse_labels(&key)?),
             "rotation_period" => {
-                change.rotation_period_ms = milliseconds("rotation_period", key.rotation_period)?.or(Some(0))
+                change.rotation_period_ms = parse_duration_ms("rotation_period", key.rotation_period)?.or(Some(0))
             }
             "next_rotation_time" => {
-                change.next_rotation = next_rotation(&key)?;
+                change.next_rotation = parse_next_rotation(&key)?;
                 clears_time = change.next_rotation.is_none();
             }
             _ => return Err(BadField("update_mask", "may name labels, rotation_period and next_rotation_time").into()),
@@ -167,34 +171,38 @@ pub async fn update_crypto_key(session: &Session, req: v1::UpdateCryptoKeyReques
         return Err(BadField("next_rotation_time", "can only be cleared together with rotation_period").into());
     }
     let path = KeyPath::parse(&key.name)?;
-    let ours = UpdateRequest { name: get(session, &path).await?.name, change, request: None };
-    Ok(key_out(&path, &call!(session, UpdateKey, |service, ctx| service.update_key(ctx, ours).await)?.0))
+    let service_request =
+        UpdateKeyParams { name: get_aes_key(session, &path).await?.name, change, idempotency_key: None };
+    Ok(key_to_proto(
+        &path,
+        &call!(session, UpdateKey, |service, ctx| service.update_key(ctx, service_request).await)?.0,
+    ))
 }
 
 /// The new version is the primary one at once.
 pub async fn create_crypto_key_version(
     session: &Session,
     req: v1::CreateCryptoKeyVersionRequest,
-) -> Answer<v1::CryptoKeyVersion> {
+) -> CallResult<v1::CryptoKeyVersion> {
     let (path, version) = (KeyPath::parse(&req.parent)?, req.crypto_key_version.unwrap_or_default());
-    refuse([
+    refuse_unsupported_fields([
         ("this state", ![0, ENABLED].contains(&version.state)),
         ("external_protection_level_options", version.external_protection_level_options.is_some()),
         ("trusted_wrapping_enabled", version.trusted_wrapping_enabled),
     ])?;
-    let ours = KeyRequest { name: get(session, &path).await?.name, request: None };
-    let (key, _) = call!(session, RotateKey, |service, ctx| service.rotate_key(ctx, ours).await)?;
-    Ok(key_out(&path, &key).primary.unwrap_or_default())
+    let service_request = KeyRequest { name: get_aes_key(session, &path).await?.name, idempotency_key: None };
+    let (key, _) = call!(session, RotateKey, |service, ctx| service.rotate_key(ctx, service_request).await)?;
+    Ok(key_to_proto(&path, &key).primary.unwrap_or_default())
 }
 
-pub async fn get_crypto_key_version(session: &Session, req: v1::GetRequest) -> Answer<v1::CryptoKeyVersion> {
+pub async fn get_crypto_key_version(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKeyVersion> {
     let (path, number, key) = get_version(session, &req.name).await?;
-    numbered_out(&path, &key, number)
+    find_version_as_proto(&path, &key, number)
 }
 
-async fn get_version(session: &Session, name: &str) -> Answer<(KeyPath, u32, KeyRecord)> {
-    let (path, number) = KeyPath::with_version(name)?;
-    let (number, key) = (number.ok_or(BadField("name", "must name a version"))?, get(session, &path).await?);
+async fn get_version(session: &Session, name: &str) -> CallResult<(KeyPath, u32, KeyRecord)> {
+    let (path, number) = KeyPath::parse_with_optional_version(name)?;
+    let (number, key) = (number.ok_or(BadField("name", "must name a version"))?, get_aes_key(session, &path).await?);
     key.version(number).ok_or(InvalidRequest::NotFound)?;
     Ok((path, number, key))
 }
@@ -202,49 +210,54 @@ async fn get_version(session: &Session, name: &str) -> Answer<(KeyPath, u32, Key
 pub async fn update_crypto_key_version(
     session: &Session,
     req: v1::UpdateCryptoKeyVersionRequest,
-) -> Answer<v1::CryptoKeyVersion> {
+) -> CallResult<v1::CryptoKeyVersion> {
     if req.update_mask.unwrap_or_default().paths != ["state"] {
         return Err(BadField("update_mask", "must name state, and nothing else").into());
     }
     let version = req.crypto_key_version.unwrap_or_default();
     let (path, number, key) = get_version(session, &version.name).await?;
-    let ours = VersionRequest { name: key.name, version: Some(number), request: None };
+    let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
     let (key, _) = match version.state {
         // In these two cases the version would be enabled, and still not work.
         ENABLED if key.state != KeyState::Enabled => return Err(KEY_DISABLED.into()),
         ENABLED if number < key.min_decrypt => return Err(RETIRED.into()),
-        ENABLED => call!(session, EnableKeyVersion, |service, ctx| service.enable_key_version(ctx, ours).await)?,
-        DISABLED => call!(session, DisableKeyVersion, |service, ctx| service.disable_key_version(ctx, ours).await)?,
+        ENABLED => {
+            call!(session, EnableKeyVersion, |service, ctx| service.enable_key_version(ctx, service_request).await)?
+        }
+        DISABLED => {
+            call!(session, DisableKeyVersion, |service, ctx| service.disable_key_version(ctx, service_request).await)?
+        }
         _ => return Err(BadField("state", "must be ENABLED or DISABLED").into()),
     };
-    numbered_out(&path, &key, number)
+    find_version_as_proto(&path, &key, number)
 }
 
-pub async fn destroy_crypto_key_version(session: &Session, req: v1::GetRequest) -> Answer<v1::CryptoKeyVersion> {
+pub async fn destroy_crypto_key_version(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKeyVersion> {
     let (path, number, key) = get_version(session, &req.name).await?;
-    let ours = VersionRequest { name: key.name, version: Some(number), request: None };
+    let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
     let (key, _) = call!(session, DestroyKeyVersion, |service, ctx| {
-        service.destroy_key_version_including_last(ctx, ours).await
+        service.destroy_key_version_including_last(ctx, service_request).await
     })?;
-    numbered_out(&path, &key, number)
+    find_version_as_proto(&path, &key, number)
 }
 
-pub async fn restore_crypto_key_version(session: &Session, req: v1::GetRequest) -> Answer<v1::CryptoKeyVersion> {
+pub async fn restore_crypto_key_version(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKeyVersion> {
     let (path, number, key) = get_version(session, &req.name).await?;
-    let ours = VersionRequest { name: key.name, version: Some(number), request: None };
-    let (key, _) = call!(session, RestoreKeyVersion, |service, ctx| service.restore_key_version(ctx, ours).await)?;
-    numbered_out(&path, &key, number)
+    let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
+    let (key, _) =
+        call!(session, RestoreKeyVersion, |service, ctx| service.restore_key_version(ctx, service_request).await)?;
+    find_version_as_proto(&path, &key, number)
 }
 
 pub async fn list_crypto_key_versions(
     session: &Session,
     req: v1::ListRequest,
-) -> Answer<v1::ListCryptoKeyVersionsResponse> {
-    let (path, (limit, from)) = (KeyPath::parse(&req.parent)?, page::<u32>(&req)?);
-    let key = get(session, &path).await?;
+) -> CallResult<v1::ListCryptoKeyVersionsResponse> {
+    let (path, (limit, from)) = (KeyPath::parse(&req.parent)?, parse_paging::<u32>(&req)?);
+    let key = get_aes_key(session, &path).await?;
     let mut rest = key.versions.iter().filter(|version| Some(version.number) >= from);
     Ok(v1::ListCryptoKeyVersionsResponse {
-        crypto_key_versions: rest.by_ref().take(limit).map(|version| version_out(&path, &key, version)).collect(),
+        crypto_key_versions: rest.by_ref().take(limit).map(|version| version_to_proto(&path, &key, version)).collect(),
         next_page_token: rest.next().map(|version| version.number.to_string()).unwrap_or_default(),
         total_size: key.versions.len() as i32,
     })
@@ -253,23 +266,23 @@ pub async fn list_crypto_key_versions(
 pub async fn update_crypto_key_primary_version(
     session: &Session,
     req: v1::UpdateCryptoKeyPrimaryVersionRequest,
-) -> Answer<v1::CryptoKey> {
+) -> CallResult<v1::CryptoKey> {
     let path = KeyPath::parse(&req.name)?;
-    let key = get(session, &path).await?;
+    let key = get_aes_key(session, &path).await?;
     if req.crypto_key_version_id.parse() == Ok(key.primary) {
-        Ok(key_out(&path, &key))
+        Ok(key_to_proto(&path, &key))
     } else {
         Err(ONLY_NEWEST.into())
     }
 }
 
-fn refuse<const N: usize>(fields: [(&'static str, bool); N]) -> Parsed<()> {
+fn refuse_unsupported_fields<const N: usize>(fields: [(&'static str, bool); N]) -> ParseResult<()> {
     fields.into_iter().find(|(_, is_set)| *is_set).map_or(Ok(()), |(field, _)| Err(BadField(field, "is not supported")))
 }
 
 /// The size of the page, and its token.
-fn page<T: std::str::FromStr>(req: &v1::ListRequest) -> Parsed<(usize, Option<T>)> {
-    refuse([
+fn parse_paging<T: std::str::FromStr>(req: &v1::ListRequest) -> ParseResult<(usize, Option<T>)> {
+    refuse_unsupported_fields([
         ("filter", !req.filter.is_empty()),
         ("order_by", !req.order_by.is_empty()),
         ("a negative page_size", req.page_size < 0),
@@ -278,7 +291,7 @@ fn page<T: std::str::FromStr>(req: &v1::ListRequest) -> Parsed<(usize, Option<T>
     Ok((if req.page_size == 0 { PAGE_MAX } else { PAGE_MAX.min(req.page_size as usize) }, token))
 }
 
-fn labels(key: &v1::CryptoKey) -> Parsed<Labels> {
+fn parse_labels(key: &v1::CryptoKey) -> ParseResult<Labels> {
     if key.labels.len() > LABELS_MAX {
         return Err(InvalidRequest::TooManyInRequest("labels: 32 at most"));
     }
@@ -287,12 +300,12 @@ fn labels(key: &v1::CryptoKey) -> Parsed<Labels> {
     parsed.map_err(|bad| InvalidRequest::BadNameIn("labels", bad))
 }
 
-fn milliseconds(field: &'static str, given: Option<prost_types::Duration>) -> Parsed<Option<u64>> {
+fn parse_duration_ms(field: &'static str, given: Option<prost_types::Duration>) -> ParseResult<Option<u64>> {
     let ms = |given| Duration::try_from(given).ok()?.as_nanos().div_ceil(1_000_000).try_into().ok();
     given.map(|given| ms(given).ok_or(BadField(field, "must be between 24 hours and 100 years"))).transpose()
 }
 
-fn next_rotation(key: &v1::CryptoKey) -> Parsed<Option<UnixMs>> {
+fn parse_next_rotation(key: &v1::CryptoKey) -> ParseResult<Option<UnixMs>> {
     let Some(at) = key.next_rotation_time else { return Ok(None) };
     if !(0..=TIMESTAMP_SECONDS_MAX).contains(&at.seconds) || !(0..1_000_000_000).contains(&at.nanos) {
         return Err(BadField("next_rotation_time", "must be in the years 1970 to 9999"));
@@ -300,18 +313,18 @@ fn next_rotation(key: &v1::CryptoKey) -> Parsed<Option<UnixMs>> {
     Ok(Some(UnixMs(at.seconds as u64 * 1_000 + at.nanos as u64 / 1_000_000)))
 }
 
-fn time(at: UnixMs) -> Option<prost_types::Timestamp> {
+fn to_timestamp(at: UnixMs) -> Option<prost_types::Timestamp> {
     UNIX_EPOCH.checked_add(Duration::from_millis(at.0)).map(Into::into)
 }
 
-fn key_out(path: &KeyPath, key: &KeyRecord) -> v1::CryptoKey {
+fn key_to_proto(path: &KeyPath, key: &KeyRecord) -> v1::CryptoKey {
     let duration = |ms| Duration::from_millis(ms).try_into().ok();
     v1::CryptoKey {
         name: path.path.clone(),
-        primary: key.version(key.primary).map(|version| version_out(path, key, version)),
+        primary: key.version(key.primary).map(|version| version_to_proto(path, key, version)),
         purpose: ENCRYPT_DECRYPT,
-        create_time: time(key.created),
-        next_rotation_time: key.policy.rotation.and_then(|rotation| time(rotation.next)),
+        create_time: to_timestamp(key.created),
+        next_rotation_time: key.policy.rotation.and_then(|rotation| to_timestamp(rotation.next)),
         rotation_period: key.policy.rotation.and_then(|rotation| duration(rotation.period_ms)),
         labels: key.labels.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect(),
         version_template: Some(v1::CryptoKeyVersionTemplate {
@@ -323,23 +336,23 @@ fn key_out(path: &KeyPath, key: &KeyRecord) -> v1::CryptoKey {
     }
 }
 
-fn numbered_out(path: &KeyPath, key: &KeyRecord, number: u32) -> Answer<v1::CryptoKeyVersion> {
-    Ok(version_out(path, key, key.version(number).ok_or(InvalidRequest::NotFound)?))
+fn find_version_as_proto(path: &KeyPath, key: &KeyRecord, number: u32) -> CallResult<v1::CryptoKeyVersion> {
+    Ok(version_to_proto(path, key, key.version(number).ok_or(InvalidRequest::NotFound)?))
 }
 
-fn version_out(path: &KeyPath, key: &KeyRecord, version: &KeyVersion) -> v1::CryptoKeyVersion {
+fn version_to_proto(path: &KeyPath, key: &KeyRecord, version: &KeyVersion) -> v1::CryptoKeyVersion {
     let (state, destroy_time, destroy_event_time) = match version.state {
         VersionState::Enabled if key.state == KeyState::Enabled && version.number >= key.min_decrypt => {
             (ENABLED, None, None)
         }
         VersionState::Enabled | VersionState::Disabled => (DISABLED, None, None),
-        VersionState::DestroyScheduled(at) => (DESTROY_SCHEDULED, time(at), None),
-        VersionState::Destroyed(at) => (DESTROYED, None, time(at)),
+        VersionState::DestroyScheduled(at) => (DESTROY_SCHEDULED, to_timestamp(at), None),
+        VersionState::Destroyed(at) => (DESTROYED, None, to_timestamp(at)),
     };
     v1::CryptoKeyVersion {
-        name: path.version(version.number),
+        name: path.version_path(version.number),
         state,
-        create_time: time(version.created),
+        create_time: to_timestamp(version.created),
         destroy_time,
         destroy_event_time,
         protection_level: SOFTWARE,

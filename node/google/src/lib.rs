@@ -8,7 +8,7 @@ mod crypto;
 pub mod fuzz;
 mod keys;
 mod names;
-mod unserved;
+mod unimplemented;
 
 #[allow(clippy::all, reason = "generated code")]
 pub mod v1 {
@@ -16,26 +16,26 @@ pub mod v1 {
 }
 
 use claviger_server::service::Service;
-use claviger_server::{CallFailed, Session};
+use claviger_server::{ServiceError, Session};
 use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
-use unserved::{Explained, IAM, KMS, LOCATIONS, OPERATIONS};
+use unimplemented::{IAM, KMS, LOCATIONS, OPERATIONS, UnimplementedHints};
 use v1::key_management_service_server::{KeyManagementService, KeyManagementServiceServer};
 
 /// The longest request has 64 KiB each of ciphertext and additional data.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
-type Answer<T> = Result<T, CallFailed>;
+type CallResult<T> = Result<T, ServiceError>;
 
 /// Adds Google's service to the routes of the callers' listener.
-pub fn add_to(routes: Routes, service: Arc<Service>) -> Routes {
+pub fn add_routes(routes: Routes, service: Arc<Service>) -> Routes {
     let server = KeyManagementServiceServer::new(GoogleApi(service)).max_decoding_message_size(MESSAGE_BYTES_MAX);
     routes
-        .add_service(Explained::<KMS>(server.clone()))
-        .add_service(Explained::<IAM>(server.clone()))
-        .add_service(Explained::<LOCATIONS>(server.clone()))
-        .add_service(Explained::<OPERATIONS>(server))
+        .add_service(UnimplementedHints::<KMS>(server.clone()))
+        .add_service(UnimplementedHints::<IAM>(server.clone()))
+        .add_service(UnimplementedHints::<LOCATIONS>(server.clone()))
+        .add_service(UnimplementedHints::<OPERATIONS>(server))
 }
 
 struct GoogleApi(Arc<Service>);

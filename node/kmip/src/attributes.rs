@@ -1,8 +1,8 @@
 //! Attributes (§3). Some are fields of the object's record; the others are stored as the client sent them.
 
-use crate::failure::{Reason, Result};
+use crate::failure::{Result, ResultReason};
 use crate::tags::Tag;
-use crate::ttlv::{Item, Value};
+use crate::ttlv::{TtlvItem, TtlvValue};
 use claviger_core::decide::NewObject;
 use claviger_core::error::InvalidRequest;
 use claviger_core::object::{ObjectAttribute, ObjectKind, ObjectMetadata, ObjectRecord, ObjectSpec, ObjectState};
@@ -21,7 +21,7 @@ const SKEW_SECONDS: i64 = 300;
 
 /// Attributes that only describe an object, each with the first minor version that has it. Names that begin with `x-`
 /// are descriptive too.
-const DESCRIPTIVE: [(&str, u32); 13] = [
+const DESCRIPTIVE_ATTRIBUTES: [(&str, u32); 13] = [
     ("Application Specific Information", 0),
     ("Contact Information", 0),
     (PARAMETERS, 0),
@@ -44,53 +44,53 @@ pub struct Attribute<'a> {
     pub name: &'a str,
     /// Its place among the attributes of that name.
     pub index: u32,
-    pub value: Item,
+    pub value: TtlvItem,
 }
 
 impl<'a> Attribute<'a> {
-    pub fn parse(item: &'a Item) -> Result<Attribute<'a>> {
-        let index = item.optional(Tag::AttributeIndex, Item::integer)?.unwrap_or(0);
+    pub fn parse(item: &'a TtlvItem) -> Result<Attribute<'a>> {
+        let index = item.optional_field(Tag::AttributeIndex, TtlvItem::as_integer)?.unwrap_or(0);
         Ok(Attribute {
-            name: item.field(Tag::AttributeName)?.text()?,
+            name: item.required_field(Tag::AttributeName)?.as_text()?,
             index,
-            value: item.field(Tag::AttributeValue)?.clone(),
+            value: item.required_field(Tag::AttributeValue)?.clone(),
         })
     }
 
     /// The index 0 may be left out, but PyKMIP expects it of a name.
-    pub fn into_item(self) -> Item {
+    pub fn into_item(self) -> TtlvItem {
         let index = (self.index > 0 || self.name == NAME).then(|| Tag::AttributeIndex.integer(self.index));
         Tag::Attribute.structure([Tag::AttributeName.text(self.name)].into_iter().chain(index).chain([self.value]))
     }
 
-    pub fn activates(&self, now: UnixMs) -> bool {
+    pub fn is_due_activation_date(&self, now: UnixMs) -> bool {
         self.name == ACTIVATION_DATE
-            && matches!(self.value.value, Value::DateTime(at) if at <= (now.0 / 1_000) as i64 + SKEW_SECONDS)
+            && matches!(self.value.value, TtlvValue::DateTime(at) if at <= (now.0 / 1_000) as i64 + SKEW_SECONDS)
     }
 
     /// Refuses the attributes that a client cannot set.
-    pub fn stored(&self) -> Result<Stored> {
+    pub fn to_stored(&self) -> Result<StoredAttribute> {
         let forbids_export = matches!(
             (self.name, &self.value.value),
-            ("Sensitive", Value::Boolean(true)) | ("Extractable", Value::Boolean(false))
+            ("Sensitive", TtlvValue::Boolean(true)) | ("Extractable", TtlvValue::Boolean(false))
         );
         match self.name {
-            NAME => Ok(Stored::Name(self.value.field(Tag::NameValue)?.text()?.into())),
-            _ if forbids_export => Err(Reason::FeatureNotSupported
-                .because("an attribute cannot forbid Get: withhold the right `export` instead")),
-            name if NOT_ENFORCED.contains(&name) => Err(Reason::FeatureNotSupported
-                .because(format!("this server does not enforce {name}: use Activate and Revoke"))),
-            name if since(name).is_some() => {
-                Ok(Stored::Other(ObjectAttribute { name: name.into(), value: self.value.encode() }))
+            NAME => Ok(StoredAttribute::Name(self.value.required_field(Tag::NameValue)?.as_text()?.into())),
+            _ if forbids_export => Err(ResultReason::FeatureNotSupported
+                .with_message("an attribute cannot forbid Get: withhold the right `export` instead")),
+            name if NOT_ENFORCED.contains(&name) => Err(ResultReason::FeatureNotSupported
+                .with_message(format!("this server does not enforce {name}: use Activate and Revoke"))),
+            name if first_minor_version(name).is_some() => {
+                Ok(StoredAttribute::Other(ObjectAttribute { name: name.into(), value: self.value.encode() }))
             }
-            _ => Err(Reason::InvalidField
-                .because("a client cannot set or change that attribute; the names of its own begin with x-")),
+            _ => Err(ResultReason::InvalidField
+                .with_message("a client cannot set or change that attribute; the names of its own begin with x-")),
         }
     }
 }
 
-fn since(name: &str) -> Option<u32> {
-    DESCRIPTIVE
+fn first_minor_version(name: &str) -> Option<u32> {
+    DESCRIPTIVE_ATTRIBUTES
         .iter()
         .find(|(known, _)| *known == name)
         .map(|(_, minor)| *minor)
@@ -98,30 +98,32 @@ fn since(name: &str) -> Option<u32> {
 }
 
 /// An attribute as an object's metadata holds it.
-pub enum Stored {
+pub enum StoredAttribute {
     Name(String),
     Other(ObjectAttribute),
 }
 
-const ABSENT: InvalidRequest = InvalidRequest::BadField("the attribute", "does not exist");
+const NO_SUCH_ATTRIBUTE: InvalidRequest = InvalidRequest::BadField("the attribute", "does not exist");
 
-impl Stored {
+impl StoredAttribute {
     pub fn add_to(&self, metadata: &mut ObjectMetadata) {
         match self {
-            Stored::Name(name) => metadata.names.push(name.clone()),
-            Stored::Other(attribute) => metadata.attributes.push(attribute.clone()),
+            StoredAttribute::Name(name) => metadata.names.push(name.clone()),
+            StoredAttribute::Other(attribute) => metadata.attributes.push(attribute.clone()),
         }
     }
 
     pub fn replace_in(&self, metadata: &mut ObjectMetadata, index: u32) -> std::result::Result<(), InvalidRequest> {
         match self {
-            Stored::Name(name) => metadata.names.get_mut(index as usize).ok_or(ABSENT)?.clone_from(name),
-            Stored::Other(new) => metadata
+            StoredAttribute::Name(name) => {
+                metadata.names.get_mut(index as usize).ok_or(NO_SUCH_ATTRIBUTE)?.clone_from(name)
+            }
+            StoredAttribute::Other(new) => metadata
                 .attributes
                 .iter_mut()
                 .filter(|old| old.name == new.name)
                 .nth(index as usize)
-                .ok_or(ABSENT)?
+                .ok_or(NO_SUCH_ATTRIBUTE)?
                 .clone_from(new),
         }
         Ok(())
@@ -132,57 +134,68 @@ impl Stored {
         ObjectMetadata { names, attributes }: &mut ObjectMetadata,
     ) -> std::result::Result<(), InvalidRequest> {
         match self {
-            Stored::Name(name) => _ = names.remove(names.iter().position(|old| old == name).ok_or(ABSENT)?),
-            Stored::Other(one) => _ = attributes.remove(attributes.iter().position(|old| old == one).ok_or(ABSENT)?),
+            StoredAttribute::Name(name) => {
+                _ = names.remove(names.iter().position(|old| old == name).ok_or(NO_SUCH_ATTRIBUTE)?)
+            }
+            StoredAttribute::Other(one) => {
+                _ = attributes.remove(attributes.iter().position(|old| old == one).ok_or(NO_SUCH_ATTRIBUTE)?)
+            }
         }
         Ok(())
     }
 }
 
 /// The object that the payload of a Create or a Register asks for.
-pub fn template(req: &Item, now: UnixMs) -> Result<NewObject> {
-    let (kind, template) = (req.field(Tag::ObjectType)?, req.field(Tag::TemplateAttribute)?.structure()?);
-    let kind =
-        ObjectKind::from_number(kind.enumeration()?.into()).ok_or_else(|| kind.must_be("one that Query lists"))?;
+pub fn parse_new_object(req: &TtlvItem, now: UnixMs) -> Result<NewObject> {
+    let (kind, template) =
+        (req.required_field(Tag::ObjectType)?, req.required_field(Tag::TemplateAttribute)?.as_structure()?);
+    let kind = ObjectKind::from_number(kind.as_enumeration()?.into())
+        .ok_or_else(|| kind.invalid_field_error("one that Query lists"))?;
     if template.find(Tag::Name).is_some() {
-        return Err(Reason::ItemNotFound.because("this server has no templates: send the attributes themselves"));
+        return Err(
+            ResultReason::ItemNotFound.with_message("this server has no templates: send the attributes themselves")
+        );
     }
     let mut new =
-        NewObject { spec: ObjectSpec::raw(kind, 0, 0, 0), metadata: ObjectMetadata::default(), active: false };
-    for item in template.all(Tag::Attribute) {
+        NewObject { spec: ObjectSpec::new_raw(kind, 0, 0, 0), metadata: ObjectMetadata::default(), active: false };
+    for item in template.find_all(Tag::Attribute) {
         let attribute = Attribute::parse(item)?;
         match attribute.name {
-            ALGORITHM => new.spec.algorithm = attribute.value.enumeration()?,
-            LENGTH => new.spec.length_bits = attribute.value.integer()?,
-            USAGE_MASK => new.spec.usage = attribute.value.integer()?,
-            _ if attribute.activates(now) => new.active = true,
-            _ => attribute.stored()?.add_to(&mut new.metadata),
+            ALGORITHM => new.spec.algorithm = attribute.value.as_enumeration()?,
+            LENGTH => new.spec.length_bits = attribute.value.as_integer()?,
+            USAGE_MASK => new.spec.usage = attribute.value.as_integer()?,
+            _ if attribute.is_due_activation_date(now) => new.active = true,
+            _ => attribute.to_stored()?.add_to(&mut new.metadata),
         }
     }
     Ok(new)
 }
 
 /// All attributes of an object that KMIP 1.`minor` knows.
-pub fn of(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'_>> {
-    let mut values = own(object);
+pub fn all_attributes(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'_>> {
+    let mut values = server_attributes(object);
     for name in &object.metadata.names {
-        values.push((NAME, Value::Structure(vec![Tag::NameValue.text(name), Tag::NameType.enumeration(1)])));
+        values.push((NAME, TtlvValue::Structure(vec![Tag::NameValue.text(name), Tag::NameType.enumeration(1)])));
     }
-    let known = object.metadata.attributes.iter().filter(|one| since(&one.name).is_some_and(|since| since <= minor));
-    values.extend(known.filter_map(|one| Some((one.name.as_str(), Item::decode(&one.value).ok()?.value))));
+    let known = object
+        .metadata
+        .attributes
+        .iter()
+        .filter(|one| first_minor_version(&one.name).is_some_and(|since| since <= minor));
+    values.extend(known.filter_map(|one| Some((one.name.as_str(), TtlvItem::decode(&one.value).ok()?.value))));
     if !values.iter().any(|(name, _)| *name == POLICY_NAME) {
-        values.push((POLICY_NAME, Value::Text("default".into())));
+        values.push((POLICY_NAME, TtlvValue::Text("default".into())));
     }
     let mut all: Vec<Attribute<'_>> = Vec::with_capacity(values.len());
     for (name, value) in values {
         let index = all.iter().filter(|before| before.name == name).count() as u32;
-        all.push(Attribute { name, index, value: Tag::AttributeValue.with(value) });
+        all.push(Attribute { name, index, value: Tag::AttributeValue.with_value(value) });
     }
     all
 }
 
 /// The attributes that the server sets.
-fn own(object: &ObjectRecord) -> Vec<(&str, Value)> {
+fn server_attributes(object: &ObjectRecord) -> Vec<(&str, TtlvValue)> {
     const DESTROYED_COMPROMISED: u32 = 6;
     let state = match object.history[..] {
         [.., (ObjectState::Compromised, _), (ObjectState::Destroyed, _)] => DESTROYED_COMPROMISED,
@@ -190,14 +203,14 @@ fn own(object: &ObjectRecord) -> Vec<(&str, Value)> {
     };
     let spec = &object.spec;
     let mut values = vec![
-        ("Unique Identifier", Value::Text(object.path.id.to_string())),
-        ("Object Type", Value::Enumeration(spec.kind as u32)),
-        ("State", Value::Enumeration(state)),
-        (USAGE_MASK, Value::Integer(spec.usage.cast_signed())),
+        ("Unique Identifier", TtlvValue::Text(object.path.id.to_string())),
+        ("Object Type", TtlvValue::Enumeration(spec.kind as u32)),
+        ("State", TtlvValue::Enumeration(state)),
+        (USAGE_MASK, TtlvValue::Integer(spec.usage.cast_signed())),
         ("Last Change Date", object.updated.into()),
     ];
-    values.extend((spec.algorithm != 0).then_some((ALGORITHM, Value::Enumeration(spec.algorithm))));
-    values.extend((spec.length_bits != 0).then_some((LENGTH, Value::Integer(spec.length_bits.cast_signed()))));
+    values.extend((spec.algorithm != 0).then_some((ALGORITHM, TtlvValue::Enumeration(spec.algorithm))));
+    values.extend((spec.length_bits != 0).then_some((LENGTH, TtlvValue::Integer(spec.length_bits.cast_signed()))));
     for (state, at) in [(ObjectState::PreActive, object.created)].iter().chain(&object.history) {
         let name = match state {
             ObjectState::PreActive => "Initial Date",
@@ -209,7 +222,7 @@ fn own(object: &ObjectRecord) -> Vec<(&str, Value)> {
         values.push((name, (*at).into()));
     }
     if spec.kind == ObjectKind::Certificate
-        && let Ok(frame) = Item::decode(&spec.frame)
+        && let Ok(frame) = TtlvItem::decode(&spec.frame)
     {
         values.extend(frame.find(Tag::CertificateType).map(|kind| ("Certificate Type", kind.value.clone())));
     }

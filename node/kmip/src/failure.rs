@@ -1,11 +1,11 @@
 //! Why a message or one of its operations fails.
 
 use claviger_core::error::{Error, InvalidRequest};
-use claviger_server::CallFailed;
+use claviger_server::ServiceError;
 
 /// Result Reason, §9.1.3.2.29. KMIP 1.0 has all of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum ResultReason {
     ItemNotFound = 0x01,
     ResponseTooLarge = 0x02,
     AuthenticationNotSuccessful = 0x03,
@@ -20,45 +20,47 @@ pub enum Reason {
     GeneralFailure = 0x100,
 }
 
-impl Reason {
-    pub fn because(self, message: impl Into<String>) -> Failure {
-        Failure { reason: self, message: message.into() }
+impl ResultReason {
+    pub fn with_message(self, message: impl Into<String>) -> KmipFailure {
+        KmipFailure { reason: self, message: message.into() }
     }
 }
 
 /// The message repeats no value that the client sent.
 #[derive(Clone, Debug)]
-pub struct Failure {
-    pub reason: Reason,
+pub struct KmipFailure {
+    pub reason: ResultReason,
     pub message: String,
 }
 
-pub type Result<T> = std::result::Result<T, Failure>;
+pub type Result<T> = std::result::Result<T, KmipFailure>;
 
-impl Failure {
-    pub fn invalid_message(why: impl Into<String>) -> Failure {
-        Reason::InvalidMessage.because(why)
+impl KmipFailure {
+    pub fn invalid_message(message: impl Into<String>) -> KmipFailure {
+        ResultReason::InvalidMessage.with_message(message)
     }
 
-    pub fn overloaded() -> Failure {
-        Reason::GeneralFailure.because("this node is handling too many requests; try again")
+    pub fn overloaded() -> KmipFailure {
+        ResultReason::GeneralFailure.with_message("this node is handling too many requests; try again")
     }
 }
 
-impl From<CallFailed> for Failure {
-    fn from(failed: CallFailed) -> Failure {
+impl From<ServiceError> for KmipFailure {
+    fn from(failed: ServiceError) -> KmipFailure {
         let reason = match &failed.error {
-            Error::Unauthenticated(_) => Reason::AuthenticationNotSuccessful,
-            Error::Denied | Error::InvalidRequest(InvalidRequest::Unmet(_)) => Reason::PermissionDenied,
-            Error::InvalidRequest(InvalidRequest::NotFound) => Reason::ItemNotFound,
-            Error::InvalidRequest(InvalidRequest::Undecryptable) => Reason::CryptographicFailure,
+            Error::Unauthenticated(_) => ResultReason::AuthenticationNotSuccessful,
+            Error::Denied | Error::InvalidRequest(InvalidRequest::FailedPrecondition(_)) => {
+                ResultReason::PermissionDenied
+            }
+            Error::InvalidRequest(InvalidRequest::NotFound) => ResultReason::ItemNotFound,
+            Error::InvalidRequest(InvalidRequest::Undecryptable) => ResultReason::CryptographicFailure,
             Error::InvalidRequest(
                 InvalidRequest::NeedsUpgrade | InvalidRequest::SharesUnproven(_) | InvalidRequest::TooMany(_),
             )
             | Error::Unavailable(_)
-            | Error::Internal(_) => Reason::GeneralFailure,
-            Error::InvalidRequest(_) => Reason::InvalidField,
+            | Error::Internal(_) => ResultReason::GeneralFailure,
+            Error::InvalidRequest(_) => ResultReason::InvalidField,
         };
-        reason.because(failed.message())
+        reason.with_message(failed.message())
     }
 }

@@ -1,14 +1,14 @@
 //! Fuzz target: checks that every input of the parsers must pass.
 
-use crate::message::{Request, protocol_version};
+use crate::message::{RequestOptions, protocol_version_item};
 use crate::tags::Tag;
-use crate::ttlv::Item;
+use crate::ttlv::TtlvItem;
 use crate::{attributes, crypto, managed_object};
 use claviger_core::time::UnixMs;
 
 type Target = (&'static str, fn(&[u8]));
 
-pub const TARGETS: &[Target] = &[("kmip", request)];
+pub const TARGETS: &[Target] = &[("kmip", fuzz_request)];
 
 /// A batch with a Register as MongoDB's drivers send it, with a name added, and an Encrypt.
 pub fn seeds() -> Vec<Vec<u8>> {
@@ -28,25 +28,26 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let item = |operation, payload| {
         Tag::BatchItem.structure([Tag::Operation.enumeration(operation), Tag::RequestPayload.structure(payload)])
     };
-    let header = Tag::RequestHeader.structure([protocol_version(2), Tag::BatchCount.integer(2)]);
+    let header = Tag::RequestHeader.structure([protocol_version_item(2), Tag::BatchCount.integer(2)]);
     vec![Tag::RequestMessage.structure([header, item(0x03, register), item(0x1f, encrypt)]).encode()]
 }
 
-fn request(bytes: &[u8]) {
-    let Ok(message) = Item::decode(bytes) else { return };
+fn fuzz_request(bytes: &[u8]) {
+    let Ok(message) = TtlvItem::decode(bytes) else { return };
     assert!(message.encode() == bytes, "a message has two encodings");
-    let _ = Request::parse(&message);
-    for payload in message.all(Tag::BatchItem).filter_map(|item| item.find(Tag::RequestPayload)) {
-        let _ = payload.optional(Tag::CryptographicParameters, |parameters| crypto::cipher_input(payload, parameters));
-        let Ok(mut new) = attributes::template(payload, UnixMs(0)) else { continue };
-        let Ok(material) = managed_object::split(payload, &mut new.spec) else { continue };
-        let again = managed_object::join(&new.spec, material, None);
+    let _ = RequestOptions::parse(&message);
+    for payload in message.find_all(Tag::BatchItem).filter_map(|item| item.find(Tag::RequestPayload)) {
+        let _ = payload
+            .optional_field(Tag::CryptographicParameters, |parameters| crypto::parse_cipher_input(payload, parameters));
+        let Ok(mut new) = attributes::parse_new_object(payload, UnixMs(0)) else { continue };
+        let Ok(material) = managed_object::extract_material(payload, &mut new.spec) else { continue };
+        let again = managed_object::assemble_object(&new.spec, material, None);
         assert!(again.is_ok_and(|object| payload.fields().contains(&object)), "Get does not return what Register took");
     }
 }
 
 #[test]
-fn holds_for_seeds_and_mutants() {
-    assert!(Request::parse(&Item::decode(&seeds()[0]).unwrap()).is_ok());
-    claviger_fuzz::exercise(TARGETS, &seeds(), 20_000);
+fn fuzz_targets_pass_on_seeds_and_mutants() {
+    assert!(RequestOptions::parse(&TtlvItem::decode(&seeds()[0]).unwrap()).is_ok());
+    claviger_fuzz::run_targets(TARGETS, &seeds(), 20_000);
 }

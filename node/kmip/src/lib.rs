@@ -15,6 +15,6 @@ mod operations;
 mod tags;
 pub mod ttlv;
 
-pub use failure::Failure;
-pub use message::{answer, body_bytes, refusal};
+pub use failure::KmipFailure;
+pub use message::{encode_refusal, handle_request, request_body_length};
 pub use tags::Tag;

@@ -1,9 +1,9 @@
 //! Requests and responses: header and batch (§6, §7).
 
-use crate::failure::{Failure, Reason, Result};
-use crate::operations::{Batch, Operation};
+use crate::failure::{KmipFailure, Result, ResultReason};
+use crate::operations::{BatchContext, KmipOperation};
 use crate::tags::Tag;
-use crate::ttlv::{HEAD_BYTES, Item, split_head};
+use crate::ttlv::{HEAD_BYTES, TtlvItem, parse_head};
 use claviger_server::Session;
 use std::collections::BTreeSet;
 
@@ -15,102 +15,113 @@ const BATCH_ITEMS_MAX: usize = 32;
 pub(crate) const MINOR_MAX: u32 = 4;
 
 /// The length of the rest of a request that begins with these bytes.
-pub fn body_bytes(head: [u8; HEAD_BYTES]) -> Result<usize> {
-    match split_head(head) {
+pub fn request_body_length(head: [u8; HEAD_BYTES]) -> Result<usize> {
+    match parse_head(head) {
         (Tag::RequestMessage, 1, length) if length <= MESSAGE_BYTES_MAX - HEAD_BYTES => Ok(length),
-        (Tag::RequestMessage, 1, _) => Err(Failure::invalid_message("the request has more than 256 KiB")),
-        _ => Err(Failure::invalid_message("this port speaks KMIP, and that is not a Request Message in TTLV")),
+        (Tag::RequestMessage, 1, _) => Err(KmipFailure::invalid_message("the request has more than 256 KiB")),
+        _ => Err(KmipFailure::invalid_message("this port speaks KMIP, and that is not a Request Message in TTLV")),
     }
 }
 
 /// The response to a request that was refused before any of its operations ran.
-pub fn refusal(session: &Session, failure: Failure) -> Vec<u8> {
-    response(session, 0, vec![outcome(None, Err(failure))])
+pub fn encode_refusal(session: &Session, failure: KmipFailure) -> Vec<u8> {
+    encode_response(session, 0, vec![response_batch_item(None, Err(failure))])
 }
 
 /// Carries out a request, and returns the response.
-pub async fn answer(session: &Session, bytes: &[u8]) -> Vec<u8> {
-    let message = match Item::decode(bytes) {
+pub async fn handle_request(session: &Session, bytes: &[u8]) -> Vec<u8> {
+    let message = match TtlvItem::decode(bytes) {
         Ok(message) => message,
-        Err(failure) => return refusal(session, failure),
+        Err(failure) => return encode_refusal(session, failure),
     };
-    let minor = version(&message).map_or(0, |(major, minor)| if major == 1 { minor.min(MINOR_MAX) } else { MINOR_MAX });
-    let fail = |failure| response(session, minor, vec![outcome(message.find(Tag::BatchItem), Err(failure))]);
-    let request = match session.caller().map_err(Failure::from).and_then(|_| Request::parse(&message)) {
+    let minor = parse_protocol_version(&message)
+        .map_or(0, |(major, minor)| if major == 1 { minor.min(MINOR_MAX) } else { MINOR_MAX });
+    let fail = |failure| {
+        encode_response(session, minor, vec![response_batch_item(message.find(Tag::BatchItem), Err(failure))])
+    };
+    let request = match session.caller().map_err(KmipFailure::from).and_then(|_| RequestOptions::parse(&message)) {
         Ok(request) => request,
         Err(failure) => return fail(failure),
     };
-    let (mut batch, mut outcomes) = (Batch { session, minor, user: request.user, placeholder: None }, Vec::new());
-    let too_large = || Reason::ResponseTooLarge.because("the response is too large");
-    for item in message.all(Tag::BatchItem) {
-        let result = Box::pin(batch.run(item)).await;
-        let stops = result.is_err() && !request.continues;
-        outcomes.push(outcome(Some(item), result));
+    let (mut batch, mut outcomes) =
+        (BatchContext { session, minor, user: request.user, placeholder: None }, Vec::new());
+    let too_large = || ResultReason::ResponseTooLarge.with_message("the response is too large");
+    for item in message.find_all(Tag::BatchItem) {
+        let result = Box::pin(batch.run_item(item)).await;
+        let stops = result.is_err() && !request.continues_after_failure;
+        outcomes.push(response_batch_item(Some(item), result));
         if stops {
             break;
         }
     }
-    let whole = response(session, minor, outcomes);
+    let whole = encode_response(session, minor, outcomes);
     if whole.len() > request.response_bytes_max { fail(too_large()) } else { whole }
 }
 
-pub(crate) struct Request<'a> {
+pub(crate) struct RequestOptions<'a> {
     user: Option<&'a str>,
     /// True if operations after a failed one are carried out.
-    continues: bool,
+    continues_after_failure: bool,
     response_bytes_max: usize,
 }
 
-impl Request<'_> {
-    pub fn parse(message: &Item) -> Result<Request<'_>> {
-        let (header, items) = (message.find(Tag::RequestHeader), || message.all(Tag::BatchItem));
-        let (Some(header), Ok((major, _))) = (header, version(message)) else {
-            return Err(Failure::invalid_message("the request has no header with a protocol version"));
+impl RequestOptions<'_> {
+    pub fn parse(message: &TtlvItem) -> Result<RequestOptions<'_>> {
+        let (header, items) = (message.find(Tag::RequestHeader), || message.find_all(Tag::BatchItem));
+        let (Some(header), Ok((major, _))) = (header, parse_protocol_version(message)) else {
+            return Err(KmipFailure::invalid_message("the request has no header with a protocol version"));
         };
-        if major != 1 && !items().all(|item| Operation::of(item) == Some(Operation::DiscoverVersions)) {
-            return Err(Failure::invalid_message("this server speaks KMIP 1.0 to 1.4: set the client to 1.4"));
+        if major != 1
+            && !items().all(|item| KmipOperation::from_batch_item(item) == Some(KmipOperation::DiscoverVersions))
+        {
+            return Err(KmipFailure::invalid_message("this server speaks KMIP 1.0 to 1.4: set the client to 1.4"));
         }
         let count = items().count();
         if !(1..=BATCH_ITEMS_MAX).contains(&count)
             || header.find(Tag::BatchCount) != Some(&Tag::BatchCount.integer(count as u32))
         {
-            return Err(Failure::invalid_message(
+            return Err(KmipFailure::invalid_message(
                 "a request must have 1 to 32 batch items, as many as its BatchCount says",
             ));
         }
         refuse_repeated_fields(message)?;
-        let continues = match header.optional(Tag::BatchErrorContinuationOption, Item::enumeration)? {
-            Some(1) => true,
-            Some(2) | None => false,
-            Some(_) => {
-                return Err(Reason::FeatureNotSupported.because("a batch cannot be undone: choose Stop or Continue"));
-            }
-        };
-        let credentials = header.all(Tag::Authentication).flat_map(Item::fields);
+        let continues_after_failure =
+            match header.optional_field(Tag::BatchErrorContinuationOption, TtlvItem::as_enumeration)? {
+                Some(1) => true,
+                Some(2) | None => false,
+                Some(_) => {
+                    return Err(ResultReason::FeatureNotSupported
+                        .with_message("a batch cannot be undone: choose Stop or Continue"));
+                }
+            };
+        let credentials = header.find_all(Tag::Authentication).flat_map(TtlvItem::fields);
         let user =
-            credentials.filter_map(|one| one.find(Tag::CredentialValue)?.find(Tag::Username)?.text().ok()).next();
-        let allowed = header.optional(Tag::MaximumResponseSize, Item::integer)?.filter(|bytes| *bytes > 0);
-        Ok(Request {
+            credentials.filter_map(|one| one.find(Tag::CredentialValue)?.find(Tag::Username)?.as_text().ok()).next();
+        let allowed = header.optional_field(Tag::MaximumResponseSize, TtlvItem::as_integer)?.filter(|bytes| *bytes > 0);
+        Ok(RequestOptions {
             user,
-            continues,
+            continues_after_failure,
             response_bytes_max: allowed.map_or(usize::MAX, |bytes| bytes as usize).min(RESPONSE_BYTES_MAX),
         })
     }
 }
 
-fn version(message: &Item) -> Result<(u32, u32)> {
-    let version = message.field(Tag::RequestHeader)?.field(Tag::ProtocolVersion)?;
-    Ok((version.field(Tag::ProtocolVersionMajor)?.integer()?, version.field(Tag::ProtocolVersionMinor)?.integer()?))
+fn parse_protocol_version(message: &TtlvItem) -> Result<(u32, u32)> {
+    let version = message.required_field(Tag::RequestHeader)?.required_field(Tag::ProtocolVersion)?;
+    Ok((
+        version.required_field(Tag::ProtocolVersionMajor)?.as_integer()?,
+        version.required_field(Tag::ProtocolVersionMinor)?.as_integer()?,
+    ))
 }
 
-pub(crate) fn protocol_version(minor: u32) -> Item {
+pub(crate) fn protocol_version_item(minor: u32) -> TtlvItem {
     Tag::ProtocolVersion.structure([Tag::ProtocolVersionMajor.integer(1), Tag::ProtocolVersionMinor.integer(minor)])
 }
 
 /// Skips the parts that only the client understands: attribute values, extensions, unknown operations.
-fn refuse_repeated_fields(item: &Item) -> Result<()> {
+fn refuse_repeated_fields(item: &TtlvItem) -> Result<()> {
     if matches!(item.tag, Tag::AttributeValue | Tag::MessageExtension)
-        || (item.tag == Tag::BatchItem && Operation::of(item).is_none())
+        || (item.tag == Tag::BatchItem && KmipOperation::from_batch_item(item).is_none())
     {
         return Ok(());
     }
@@ -128,17 +139,17 @@ fn refuse_repeated_fields(item: &Item) -> Result<()> {
             _ => false,
         };
         if !is_list && !seen.insert(field.tag.0) {
-            return Err(Failure::invalid_message(format!("{} has the field {} twice", item.tag, field.tag)));
+            return Err(KmipFailure::invalid_message(format!("{} has the field {} twice", item.tag, field.tag)));
         }
         refuse_repeated_fields(field)
     })
 }
 
-fn outcome(request: Option<&Item>, result: Result<Vec<Item>>) -> Item {
+fn response_batch_item(request: Option<&TtlvItem>, result: Result<Vec<TtlvItem>>) -> TtlvItem {
     let repeated = [Tag::Operation, Tag::UniqueBatchItemId].into_iter().filter_map(|tag| request?.find(tag).cloned());
     Tag::BatchItem.structure(repeated.chain(match result {
         Ok(payload) => vec![Tag::ResultStatus.enumeration(0), Tag::ResponsePayload.structure(payload)],
-        Err(Failure { reason, message }) => vec![
+        Err(KmipFailure { reason, message }) => vec![
             Tag::ResultStatus.enumeration(1),
             Tag::ResultReason.enumeration(reason as u32),
             Tag::ResultMessage.text(message),
@@ -146,10 +157,10 @@ fn outcome(request: Option<&Item>, result: Result<Vec<Item>>) -> Item {
     }))
 }
 
-fn response(session: &Session, minor: u32, outcomes: Vec<Item>) -> Vec<u8> {
+fn encode_response(session: &Session, minor: u32, outcomes: Vec<TtlvItem>) -> Vec<u8> {
     let header = [
-        protocol_version(minor),
-        Tag::TimeStamp.with(session.now().into()),
+        protocol_version_item(minor),
+        Tag::TimeStamp.with_value(session.now().into()),
         Tag::BatchCount.integer(outcomes.len() as u32),
     ];
     Tag::ResponseMessage.structure([Tag::ResponseHeader.structure(header)].into_iter().chain(outcomes)).encode()

@@ -10,7 +10,7 @@ use crate::membership_reconciler::CAUGHT_UP_WITHIN;
 use crate::peers::Peers;
 use crate::raft::Raft;
 use claviger_core::name::NodeId;
-use claviger_env::network::CallFailed;
+use claviger_env::network::PeerCallFailed;
 use claviger_env::runtime::{self, Instant};
 use claviger_proto::peer::v1 as pb;
 use futures_util::future::join_all;
@@ -43,13 +43,13 @@ type Reports = BTreeMap<NodeId, BTreeSet<NodeId>>;
 pub(crate) struct Connectivity {
     peers: Arc<Peers>,
     raft: Raft,
-    connections: Mutex<BTreeMap<NodeId, Connection>>,
+    connections: Mutex<BTreeMap<NodeId, MemberConnection>>,
 }
 
 /// Calls to one member that it has answered, and calls from it.
-struct Connection {
-    outbound: Streak,
-    inbound: Streak,
+struct MemberConnection {
+    outbound: CallStreak,
+    inbound: CallStreak,
     /// The last refusal, as from a node that starts or runs an older release.
     refused_at: Instant,
 }
@@ -65,15 +65,15 @@ struct LeadHistory {
 
 /// The first and the last call in a series without a long pause.
 #[derive(Clone, Copy)]
-struct Streak {
+struct CallStreak {
     first: Instant,
     last: Instant,
 }
 
-impl Streak {
+impl CallStreak {
     fn extend(&mut self, now: Instant) {
         let first = if now - self.last > STEADY_PAUSE_MAX { now } else { self.first };
-        *self = Streak { first, last: now };
+        *self = CallStreak { first, last: now };
     }
 
     fn is_steady(&self, now: Instant) -> bool {
@@ -91,7 +91,7 @@ impl Connectivity {
     }
 
     /// Notes a call from a member, and returns the answer.
-    pub fn answer(&self, from: NodeId) -> pb::ConnectivityReply {
+    pub fn handle_ping(&self, from: NodeId) -> pb::ConnectivityReply {
         let now = runtime::now();
         if let Some(connection) = self.connections.lock().get_mut(&from) {
             connection.inbound.extend(now);
@@ -112,23 +112,23 @@ impl Connectivity {
         let mut history = LeadHistory::default();
         loop {
             let next_round = runtime::now() + ROUND;
-            let reports = self.call_members().await;
+            let reports = self.ping_members().await;
             self.update_history(&mut history);
             self.transfer_lead(reports, &mut history).await;
             runtime::sleep(next_round.remaining()).await;
         }
     }
 
-    async fn call_members(&self) -> Reports {
-        let members = self.peers.members();
-        self.track(&members);
+    async fn ping_members(&self) -> Reports {
+        let members = self.peers.other_members();
+        self.sync_tracked_members(&members);
         let call = async |node: NodeId| {
             let reply = self.peers.call(node, pb::ConnectivityRequest::default(), ROUND).await;
             if let Some(connection) = self.connections.lock().get_mut(&node) {
                 match reply {
                     Ok(_) => connection.outbound.extend(runtime::now()),
-                    Err(CallFailed::Refused(_)) => connection.refused_at = runtime::now(),
-                    Err(CallFailed::Unreachable | CallFailed::Late) => {}
+                    Err(PeerCallFailed::Refused(_)) => connection.refused_at = runtime::now(),
+                    Err(PeerCallFailed::Unreachable | PeerCallFailed::TimedOut) => {}
                 }
             }
             let reply: pb::ConnectivityReply = reply.ok()?;
@@ -139,18 +139,18 @@ impl Connectivity {
     }
 
     /// Keeps one entry for each member. A new one begins as neither steady nor lost.
-    fn track(&self, members: &BTreeSet<NodeId>) {
+    fn sync_tracked_members(&self, members: &BTreeSet<NodeId>) {
         let now = runtime::now();
-        let new = Streak { first: now, last: now };
+        let new = CallStreak { first: now, last: now };
         let mut connections = self.connections.lock();
         connections.retain(|node, _| members.contains(node));
         for node in members {
-            connections.entry(*node).or_insert(Connection { outbound: new, inbound: new, refused_at: now });
+            connections.entry(*node).or_insert(MemberConnection { outbound: new, inbound: new, refused_at: now });
         }
     }
 
     /// The members for which `works` holds in both directions.
-    fn connected_members(&self, works: impl Fn(&Streak) -> bool) -> BTreeSet<NodeId> {
+    fn connected_members(&self, works: impl Fn(&CallStreak) -> bool) -> BTreeSet<NodeId> {
         let connections = self.connections.lock();
         let connected = connections.iter().filter(|(_, both)| works(&both.outbound) && works(&both.inbound));
         connected.map(|(node, _)| *node).collect()
@@ -172,7 +172,7 @@ impl Connectivity {
         let now = runtime::now();
         let is_called = self.connections.lock().values().any(|both| now - both.inbound.last <= UNCALLED_AFTER);
         let own = self.connected_members(|streak| is_called && !streak.is_lost(now));
-        let lost: BTreeSet<NodeId> = self.peers.members().difference(&own).copied().collect();
+        let lost: BTreeSet<NodeId> = self.peers.other_members().difference(&own).copied().collect();
         let is_repeat = is_called && !lost.is_disjoint(&history.lost);
         if history.transferred_at.is_some_and(|at| now - at < if is_repeat { REPEAT_PAUSE } else { TRANSFER_PAUSE }) {
             return;
@@ -194,7 +194,7 @@ impl Connectivity {
 
     /// The voters, and the members that have nearly all of the log. `None` unless this node leads, and while the voters change.
     fn voters_if_leading(&self) -> Option<(BTreeSet<NodeId>, BTreeSet<NodeId>)> {
-        let wanted = self.peers.roster()?.voters();
+        let wanted = self.peers.member_list()?.voters();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index?;
@@ -224,26 +224,26 @@ fn choose_successor(
 mod tests {
     use super::*;
 
-    fn set(nodes: &[u64]) -> BTreeSet<NodeId> {
+    fn node_set(nodes: &[u64]) -> BTreeSet<NodeId> {
         nodes.iter().copied().map(NodeId).collect()
     }
 
     /// Node 1 leads, nodes 1 to 3 vote.
-    fn successor(own_count: usize, reports: &[(u64, &[u64])], caught_up: &[u64]) -> Option<u64> {
-        let reports = reports.iter().map(|(node, connected)| (NodeId(*node), set(connected))).collect();
-        choose_successor(own_count, &reports, &set(&[1, 2, 3]), &set(caught_up)).map(|node| node.0)
+    fn successor_for_reports(own_count: usize, reports: &[(u64, &[u64])], caught_up: &[u64]) -> Option<u64> {
+        let reports = reports.iter().map(|(node, connected)| (NodeId(*node), node_set(connected))).collect();
+        choose_successor(own_count, &reports, &node_set(&[1, 2, 3]), &node_set(caught_up)).map(|node| node.0)
     }
 
     #[test]
     fn successor_is_the_voter_with_the_most_connections() {
-        assert_eq!(successor(2, &[(2, &[1, 3, 4, 5]), (3, &[1, 2, 4])], &[2, 3]), Some(2));
-        assert_eq!(successor(2, &[(2, &[1, 3]), (3, &[1, 2])], &[2, 3]), None, "it is no better");
+        assert_eq!(successor_for_reports(2, &[(2, &[1, 3, 4, 5]), (3, &[1, 2, 4])], &[2, 3]), Some(2));
+        assert_eq!(successor_for_reports(2, &[(2, &[1, 3]), (3, &[1, 2])], &[2, 3]), None, "it is no better");
     }
 
     #[test]
     fn successor_must_be_able_to_win_the_election() {
-        assert_eq!(successor(1, &[(4, &[1, 2, 3])], &[4]), None, "a learner");
-        assert_eq!(successor(1, &[(2, &[1, 3])], &[3]), None, "its log is behind");
-        assert_eq!(successor(1, &[(2, &[4, 5, 6])], &[2]), None, "it is connected with no other voter");
+        assert_eq!(successor_for_reports(1, &[(4, &[1, 2, 3])], &[4]), None, "a learner");
+        assert_eq!(successor_for_reports(1, &[(2, &[1, 3])], &[3]), None, "its log is behind");
+        assert_eq!(successor_for_reports(1, &[(2, &[4, 5, 6])], &[2]), None, "it is connected with no other voter");
     }
 }

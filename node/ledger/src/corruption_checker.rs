@@ -3,7 +3,7 @@
 //! nodes with its checkpoint. This protects against faulty signers, not against malicious ones: a node that can sign a checkpoint can
 //! sign a wrong one.
 
-use crate::machine::{LoadFailed, Machine, RECENT_ENTRIES};
+use crate::machine::{LoadFailed, RECENT_ENTRIES, StateMachine};
 use crate::peers::Peers;
 use crate::raft::Raft;
 use crate::raft::store::SharedState;
@@ -19,11 +19,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Longest time that a voter waits until it has applied the requested entry.
-const COME_WAIT: Duration = Duration::from_secs(1);
+const APPLY_WAIT: Duration = Duration::from_secs(1);
 
 /// Result of comparing this node's state with that of the voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum StateVerdict {
     /// A majority has the same state.
     Agreed,
     /// A majority agrees on another state: this node's state is wrong.
@@ -50,52 +50,54 @@ pub(crate) struct CorruptionChecker {
 
 impl CorruptionChecker {
     /// This node's state at its applied position, if it still remembers that entry.
-    pub fn own(&self) -> Option<Checkpoint> {
-        let index = self.shared_state.view.read().revision().index;
+    pub fn own_checkpoint(&self) -> Option<Checkpoint> {
+        let index = self.shared_state.view.read().applied_position().index;
         self.shared_state.machine.lock().checkpoint_at(index)
     }
 
     /// Compares this node's state with that of the voters.
-    pub async fn verdict(&self, own: &Checkpoint, limit: Duration) -> Verdict {
+    pub async fn compare_with_voters(&self, own: &Checkpoint, limit: Duration) -> StateVerdict {
         let voters = self.voters();
-        let proven = self.shared_state.machine.lock().soundness().proven();
-        let mut count = Count { majority: voters.len() / 2 + 1, own: own.clone(), proven, heard: Vec::new() };
+        let proven = self.shared_state.machine.lock().verification().is_proven();
+        let mut tally = StateTally { majority: voters.len() / 2 + 1, own: own.clone(), proven, responses: Vec::new() };
         if voters.contains(&self.peers.node()) {
-            count.heard.push(PeerStateHash { state: own.clone(), proven });
+            tally.responses.push(PeerStateHash { state: own.clone(), proven });
         }
         let others = voters.into_iter().filter(|voter| *voter != self.peers.node());
-        let mut asked: FuturesUnordered<_> = others.map(|voter| self.ask(voter, own.index, limit)).collect();
-        let mut all = false;
-        while !all && !matches!(count.verdict(false), Verdict::Agreed | Verdict::Outvoted) {
-            match asked.next().await {
-                Some(said) => count.heard.extend(said),
-                None => all = true,
+        let mut requests: FuturesUnordered<_> =
+            others.map(|voter| self.fetch_state_hash(voter, own.index, limit)).collect();
+        let mut all_answered = false;
+        while !all_answered && !matches!(tally.verdict(false), StateVerdict::Agreed | StateVerdict::Outvoted) {
+            match requests.next().await {
+                Some(response) => tally.responses.extend(response),
+                None => all_answered = true,
             }
         }
-        if count.dissent() {
-            self.shared_state.counts.disputed();
+        if tally.has_dissent() {
+            self.shared_state.counters.count_dispute();
         }
-        count.verdict(all)
+        tally.verdict(all_answered)
     }
 
     /// Returns this node's state as of log entry `index`, and waits up to `APPLY_WAIT` until that is applied. Empty if
     /// this node no longer remembers that entry, or is too far behind it.
-    pub async fn testify(&self, index: u64) -> pb::CompareReply {
-        let near = index <= self.shared_state.view.read().revision().index.saturating_add(RECENT_ENTRIES as u64);
-        let mut revision = self.shared_state.revision.subscribe();
-        let there = revision.until(|r| (r.index >= index).then_some(()));
-        if !near || !matches!(runtime::timeout(COME_WAIT, there).await, Ok(Ok(()))) {
+    pub async fn handle_compare_request(&self, index: u64) -> pb::CompareReply {
+        let near =
+            index <= self.shared_state.view.read().applied_position().index.saturating_add(RECENT_ENTRIES as u64);
+        let mut position = self.shared_state.applied_position.subscribe();
+        let applied = position.wait_for(|r| (r.index >= index).then_some(()));
+        if !near || !matches!(runtime::timeout(APPLY_WAIT, applied).await, Ok(Ok(()))) {
             return pb::CompareReply::default();
         }
         let machine = self.shared_state.machine.lock();
         let state = machine.checkpoint_at(index).map(|state| state.to_bytes().into()).unwrap_or_default();
-        pb::CompareReply { envelope: None, state, proven: machine.soundness().proven() }
+        pb::CompareReply { envelope: None, state, proven: machine.verification().is_proven() }
     }
 
     /// Reads all stored data of this node, and returns what is damaged.
-    pub fn damage(&self) -> Option<&'static str> {
+    pub fn scan_for_damage(&self) -> Option<&'static str> {
         let view = self.shared_state.view.read().clone();
-        match Machine::load(&*view.0.pin, self.peers.lineage()) {
+        match StateMachine::load(&*view.0.pinned_disk, self.peers.lineage()) {
             Err(LoadFailed::Damaged(what)) => Some(what),
             Ok(_) | Err(LoadFailed::Disk(_) | LoadFailed::NewerRelease(_)) => None,
         }
@@ -107,7 +109,7 @@ impl CorruptionChecker {
         metrics.membership_config.membership().voter_ids().map(NodeId).collect()
     }
 
-    async fn ask(&self, voter: NodeId, index: u64, limit: Duration) -> Option<PeerStateHash> {
+    async fn fetch_state_hash(&self, voter: NodeId, index: u64, limit: Duration) -> Option<PeerStateHash> {
         let request = pb::CompareRequest { envelope: None, index };
         let reply: pb::CompareReply = self.peers.call(voter, request, limit).await.ok()?;
         let state = Checkpoint::from_bytes(&reply.state).ok().filter(|state| state.index == index)?;
@@ -116,36 +118,41 @@ impl CorruptionChecker {
 }
 
 /// The answers so far.
-struct Count {
+struct StateTally {
     majority: usize,
     own: Checkpoint,
     proven: bool,
-    heard: Vec<PeerStateHash>,
+    responses: Vec<PeerStateHash>,
 }
 
-impl Count {
+impl StateTally {
     /// True if any voter has reported another state, whatever the verdict is.
-    fn dissent(&self) -> bool {
-        self.heard.iter().any(|said| said.state != self.own)
+    fn has_dissent(&self) -> bool {
+        self.responses.iter().any(|response| response.state != self.own)
     }
 
     /// Unproven states can confirm a proven one, but never outvote another state. They confirm each other only if all
-    /// voters were asked (`all_answered`) and none disagrees: otherwise a cluster that has lost every proven state
+    /// voters were asked (`assert_calls_succeed`) and none disagrees: otherwise a cluster that has lost every proven state
     /// could never write a checkpoint again.
-    fn verdict(&self, all: bool) -> Verdict {
-        let of_one_mind = |state: &Checkpoint, any: bool| {
-            self.heard.iter().filter(|said| said.state == *state && (any || said.proven)).count() >= self.majority
+    fn verdict(&self, all_answered: bool) -> StateVerdict {
+        let has_majority = |state: &Checkpoint, count_unproven: bool| {
+            self.responses
+                .iter()
+                .filter(|response| response.state == *state && (count_unproven || response.proven))
+                .count()
+                >= self.majority
         };
-        let others: Vec<&Checkpoint> = self.heard.iter().map(|said| &said.state).filter(|s| **s != self.own).collect();
-        let undisputed = all && others.is_empty();
-        if of_one_mind(&self.own, self.proven || undisputed) {
-            Verdict::Agreed
-        } else if others.iter().any(|state| of_one_mind(state, false)) {
-            Verdict::Outvoted
+        let others: Vec<&Checkpoint> =
+            self.responses.iter().map(|response| &response.state).filter(|s| **s != self.own).collect();
+        let undisputed = all_answered && others.is_empty();
+        if has_majority(&self.own, self.proven || undisputed) {
+            StateVerdict::Agreed
+        } else if others.iter().any(|state| has_majority(state, false)) {
+            StateVerdict::Outvoted
         } else if others.is_empty() {
-            Verdict::Unclear
+            StateVerdict::Unclear
         } else {
-            Verdict::Disputed
+            StateVerdict::Disputed
         }
     }
 }
@@ -155,44 +162,54 @@ mod tests {
     use super::*;
     use claviger_core::name::Digest;
 
-    fn state(shared: u8) -> Checkpoint {
-        Checkpoint { index: 7, sequence: 3, shared: Digest([shared; 32]), local: Digest([0; 32]) }
+    fn checkpoint_with_hash(shared: u8) -> Checkpoint {
+        Checkpoint { index: 7, revision: 3, shared: Digest([shared; 32]), local: Digest([0; 32]) }
     }
 
     /// This node's own state is 1. In `heard`, states above 100 are not proven.
-    fn verdict(voters: usize, proven: bool, all: bool, heard: &[u8]) -> Verdict {
-        count(voters, proven, heard).verdict(all)
+    fn verdict_for_responses(voters: usize, proven: bool, all: bool, responses: &[u8]) -> StateVerdict {
+        tally_from_responses(voters, proven, responses).verdict(all)
     }
 
-    fn count(voters: usize, proven: bool, heard: &[u8]) -> Count {
-        let said = |n: &u8| PeerStateHash { state: state(n % 100), proven: *n < 100 };
-        let heard = heard.iter().map(said).collect();
-        Count { majority: voters / 2 + 1, own: state(1), proven, heard }
-    }
-
-    #[test]
-    fn one_voter_of_another_mind_is_a_dispute_however_the_count_ends() {
-        let told = [&[1, 1][..], &[1, 2, 1], &[1, 2, 2], &[1, 102], &[1]].map(|heard| count(3, true, heard).dissent());
-        assert_eq!(told, [false, true, true, true, false]);
+    fn tally_from_responses(voters: usize, proven: bool, responses: &[u8]) -> StateTally {
+        let response = |n: &u8| PeerStateHash { state: checkpoint_with_hash(n % 100), proven: *n < 100 };
+        let responses = responses.iter().map(response).collect();
+        StateTally { majority: voters / 2 + 1, own: checkpoint_with_hash(1), proven, responses }
     }
 
     #[test]
-    fn only_a_majority_of_one_mind_decides() {
-        use Verdict::*;
-        let told = |voters, heard: &[u8]| verdict(voters, true, false, heard);
-        assert_eq!(told(1, &[1]), Agreed);
-        assert_eq!([told(3, &[1]), told(3, &[1, 1]), told(3, &[1, 2, 1])], [Unclear, Agreed, Agreed]);
-        assert_eq!([told(3, &[1, 2]), told(3, &[1, 2, 3]), told(3, &[1, 2, 2])], [Disputed, Disputed, Outvoted]);
-        assert_eq!([told(4, &[1, 1]), told(4, &[1, 2, 2]), told(5, &[1, 1, 1])], [Unclear, Disputed, Agreed]);
+    fn one_differing_voter_counts_as_dissent_whatever_the_verdict() {
+        let dissents = [&[1, 1][..], &[1, 2, 1], &[1, 2, 2], &[1, 102], &[1]]
+            .map(|responses| tally_from_responses(3, true, responses).has_dissent());
+        assert_eq!(dissents, [false, true, true, true, false]);
     }
 
     #[test]
-    fn a_state_that_came_with_a_snapshot_outvotes_nobody() {
-        use Verdict::*;
-        let proven = |all, heard: &[u8]| verdict(3, true, all, heard);
+    fn verdict_needs_a_majority_with_the_same_state() {
+        use StateVerdict::*;
+        let verdict_for = |voters, responses: &[u8]| verdict_for_responses(voters, true, false, responses);
+        assert_eq!(verdict_for(1, &[1]), Agreed);
+        assert_eq!(
+            [verdict_for(3, &[1]), verdict_for(3, &[1, 1]), verdict_for(3, &[1, 2, 1])],
+            [Unclear, Agreed, Agreed]
+        );
+        assert_eq!(
+            [verdict_for(3, &[1, 2]), verdict_for(3, &[1, 2, 3]), verdict_for(3, &[1, 2, 2])],
+            [Disputed, Disputed, Outvoted]
+        );
+        assert_eq!(
+            [verdict_for(4, &[1, 1]), verdict_for(4, &[1, 2, 2]), verdict_for(5, &[1, 1, 1])],
+            [Unclear, Disputed, Agreed]
+        );
+    }
+
+    #[test]
+    fn unproven_state_from_snapshot_cannot_outvote_others() {
+        use StateVerdict::*;
+        let proven = |all, responses: &[u8]| verdict_for_responses(3, true, all, responses);
         assert_eq!(proven(true, &[1, 2, 102]), Disputed, "one sent the other its state");
         assert_eq!(proven(false, &[1, 101]), Agreed);
-        let unproven = |all, heard: &[u8]| verdict(3, false, all, heard);
+        let unproven = |all, responses: &[u8]| verdict_for_responses(3, false, all, responses);
         assert_eq!([unproven(false, &[101, 1]), unproven(false, &[101, 1, 1])], [Unclear, Agreed]);
         assert_eq!([unproven(true, &[101, 101]), unproven(true, &[101, 101, 2])], [Agreed, Disputed]);
         assert_eq!(unproven(false, &[101, 2, 2]), Outvoted);

@@ -1,33 +1,35 @@
 //! The `Ledger` handle: everything that the rest of the node does with the ledger.
 
-mod belonging;
+mod cluster_membership;
 mod start;
 
-pub use belonging::Met;
-pub(crate) use start::not_loaded;
+pub use cluster_membership::JoinableCluster;
+pub(crate) use start::load_error_to_start_error;
 
-use crate::background::Keeper;
-use crate::corruption_checker::Verdict;
+use crate::background::BackgroundTasks;
+use crate::corruption_checker::StateVerdict;
 use crate::discovery::Discovery;
 use crate::metrics::LedgerMetrics;
 use crate::node_files::NodeFiles;
-use crate::peer_handler::PeerHandler;
+use crate::peer_handler::LedgerFrameHandler;
 use crate::peers::Peers;
 use crate::propose::Proposer;
 use crate::raft::Raft;
-use crate::raft::log::Log;
+use crate::raft::log::RaftLog;
 use crate::raft::snapshot_receiver::SnapshotReceiver;
 use crate::raft::store::SharedState;
 use crate::read_index::ReadIndex;
 use crate::rollback_check::RollbackCheck;
-use crate::types::{LedgerConfig, ProposeFailed, RaftRole, Revision, Status, TxnSigner, Unavailable, Unknown};
-use crate::{Halt, LedgerView};
+use crate::types::{
+    AppliedPosition, InDoubtTxn, LedgerConfig, LedgerStatus, LedgerUnavailable, ProposeFailed, RaftRole, TxnSigner,
+};
+use crate::{HaltHandle, LedgerView};
 use bytes::Bytes;
 use claviger_core::mutation;
 use claviger_core::name::{DiskId, NodeId, TxnId};
-use claviger_core::record::View;
+use claviger_core::record::RecordView;
 use claviger_core::time::UnixMs;
-use claviger_core::txn::{Conflict, Effect, Outcome, SignedBatch, Txn};
+use claviger_core::txn::{Conflict, Effect, SignedBatch, Txn, TxnOutcome};
 use claviger_env::disk::{BoxFuture, Disk};
 use claviger_env::network::{Frame, PeerCertificate};
 use claviger_env::runtime::{self, Instant};
@@ -45,26 +47,26 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// A handle to this node's replica of the ledger. Cheap to clone.
 #[derive(Clone)]
-pub struct Ledger(Arc<Parts>);
+pub struct Ledger(Arc<LedgerParts>);
 
-struct Parts {
+struct LedgerParts {
     config: LedgerConfig,
     disk: Arc<dyn Disk>,
     files: Arc<NodeFiles>,
     peers: Arc<Peers>,
     raft: Raft,
-    log: Log,
+    log: RaftLog,
     shared_state: Arc<SharedState>,
     discovery: Arc<Discovery>,
     snapshot_receiver: SnapshotReceiver,
     proposer: Arc<Proposer>,
     read_index: Arc<ReadIndex>,
-    keeper: Arc<Keeper>,
-    handler: Arc<PeerHandler>,
+    background_tasks: Arc<BackgroundTasks>,
+    handler: Arc<LedgerFrameHandler>,
     rollback_check: Arc<RollbackCheck>,
-    halt: Halt,
+    halt: HaltHandle,
     /// Held while the genesis is changed.
-    pinning: tokio::sync::Mutex<()>,
+    genesis_lock: tokio::sync::Mutex<()>,
     tasks: Mutex<Vec<runtime::JoinHandle<()>>>,
 }
 
@@ -74,7 +76,7 @@ impl Ledger {
     }
 
     /// Interval between two heartbeats of a leader. If voters take longer than this to answer, no leader can keep its majority.
-    pub fn heartbeat(&self) -> Duration {
+    pub fn heartbeat_interval(&self) -> Duration {
         Duration::from_millis(self.0.config.timings.heartbeat_ms)
     }
 
@@ -89,48 +91,56 @@ impl Ledger {
     }
 
     /// Proposes a batch that is already signed: the cluster init, by the transaction key in the genesis, or a new generation.
-    pub async fn propose_signed(&self, batch: SignedBatch, deadline: Duration) -> Result<Outcome, ProposeFailed> {
+    pub async fn propose_signed(&self, batch: SignedBatch, deadline: Duration) -> Result<TxnOutcome, ProposeFailed> {
         self.0.proposer.propose_signed(batch, deadline).await
     }
 
     /// Sets the signer when the keyring opens, and removes it (`None`) when the keyring closes.
-    pub fn set_txn_signer(&self, author: Option<Arc<dyn TxnSigner>>) {
-        self.0.proposer.set_txn_signer(author);
+    pub fn set_txn_signer(&self, signer: Option<Arc<dyn TxnSigner>>) {
+        self.0.proposer.set_txn_signer(signer);
     }
 
     /// Proposes a transaction. Returns once this node has applied it, told its observer, and shows the result.
-    pub async fn propose(&self, txn: Txn, deadline: Duration) -> Result<Outcome, ProposeFailed> {
+    pub async fn propose(&self, txn: Txn, deadline: Duration) -> Result<TxnOutcome, ProposeFailed> {
         self.0.proposer.propose(txn, deadline).await
     }
 
     /// Determines the outcome of a transaction. If it was not applied yet, it is cancelled and never will be: the result is then
     /// `Refused(Cancelled)`, and the caller may decide again.
-    pub async fn cancel(&self, unknown: Unknown, deadline: Duration) -> Result<Outcome, ProposeFailed> {
+    pub async fn resolve_or_cancel(
+        &self,
+        unknown: InDoubtTxn,
+        deadline: Duration,
+    ) -> Result<TxnOutcome, ProposeFailed> {
         let deadline = runtime::now() + deadline;
         loop {
-            let mut txn = self.0.keeper.txn(Effect::Cancel(unknown.id));
+            let mut txn = self.0.background_tasks.effect_only_txn(Effect::Cancel(unknown.id));
             // The original count makes the cancellation fail as too old once the outcome may have been forgotten. Otherwise a
             // transaction that was applied could be reported as cancelled.
             txn.txn_count = unknown.txn_count;
             match self.0.proposer.propose(txn, deadline.remaining()).await? {
-                Outcome::Accepted(_) => return Ok(Outcome::Refused(Conflict::Cancelled)),
-                Outcome::Refused(Conflict::Decided) => {
-                    return self.outcome(&unknown.id).ok_or(ProposeFailed::Unknown(unknown));
+                TxnOutcome::Accepted(_) => return Ok(TxnOutcome::Refused(Conflict::Cancelled)),
+                TxnOutcome::Refused(Conflict::Decided) => {
+                    return self.txn_outcome(&unknown.id).ok_or(ProposeFailed::Unknown(unknown));
                 }
                 // The transaction key was rotated meanwhile. Try again: by now this node has the new key.
-                Outcome::Refused(Conflict::Superseded) if deadline.remaining() > Duration::ZERO => (),
-                Outcome::Refused(_) => return Err(ProposeFailed::Unknown(unknown)),
+                TxnOutcome::Refused(Conflict::Superseded) if deadline.remaining() > Duration::ZERO => (),
+                TxnOutcome::Refused(_) => return Err(ProposeFailed::Unknown(unknown)),
             }
         }
     }
 
     /// Waits until this node has applied what the conflict names, so that a new decision can take it into account.
-    pub async fn await_conflict(&self, conflict: &Conflict, deadline: Duration) -> Result<(), Unavailable> {
+    pub async fn wait_until_conflict_applied(
+        &self,
+        conflict: &Conflict,
+        deadline: Duration,
+    ) -> Result<(), LedgerUnavailable> {
         let conflict = conflict.clone();
         let seen = move |view: &LedgerView| match &conflict {
             Conflict::Record(key, version) => view.version(key) >= *version || *version == 0,
-            Conflict::Members(collection, version) => view.members_version(collection) >= *version,
-            Conflict::Time(time) => view.revision().cluster_time >= *time,
+            Conflict::Members(collection, version) => view.collection_version(collection) >= *version,
+            Conflict::Time(time) => view.applied_position().cluster_time >= *time,
             Conflict::Superseded
             | Conflict::TooOld
             | Conflict::Cancelled
@@ -139,44 +149,49 @@ impl Ledger {
             | Conflict::Moving => true,
         };
         let shared_state = &self.0.shared_state;
-        self.revised(runtime::now() + deadline, |_| seen(&shared_state.view.read()).then_some(())).await
+        self.wait_for_position(runtime::now() + deadline, |_| seen(&shared_state.view.read()).then_some(())).await
     }
 
     /// Waits until a majority has confirmed a leader after this call began, and until this node has applied everything that the
     /// leader had committed. A [`Ledger::view`] taken afterwards is no older than this call.
-    pub async fn read_index(&self, deadline: Duration) -> Result<Revision, Unavailable> {
-        self.barrier_led_within(deadline, deadline).await
+    pub async fn read_index(&self, deadline: Duration) -> Result<AppliedPosition, LedgerUnavailable> {
+        self.read_index_with_stall_limit(deadline, deadline).await
     }
 
     /// As [`Ledger::read_index`], but fails earlier if no leader is confirmed within `stall`, or if this node then applies nothing
     /// for that long.
-    pub async fn barrier_led_within(&self, stall: Duration, deadline: Duration) -> Result<Revision, Unavailable> {
+    pub async fn read_index_with_stall_limit(
+        &self,
+        stall: Duration,
+        deadline: Duration,
+    ) -> Result<AppliedPosition, LedgerUnavailable> {
         let (leader, deadline) = (runtime::now() + stall.min(deadline), runtime::now() + deadline);
         let mut pause = RETRY_PAUSE_MIN;
         let confirmed = loop {
-            let mut news = match runtime::timeout_at(leader, self.0.read_index.join()).await {
+            let mut changes = match runtime::timeout_at(leader, self.0.read_index.join_round()).await {
                 Ok(Ok(confirmed)) => break confirmed,
-                Ok(Err(news)) if leader.remaining() > Duration::ZERO && !self.0.halt.halted() => news,
-                Ok(Err(_)) | Err(_) => return Err(self.unavailable(Unavailable::NoQuorum)),
+                Ok(Err(changes)) if leader.remaining() > Duration::ZERO && !self.0.halt.is_halted() => changes,
+                Ok(Err(_)) | Err(_) => return Err(self.stopped_if_halted_or(LedgerUnavailable::NoQuorum)),
             };
-            pause = match runtime::timeout(pause.min(leader.remaining()), news.changed()).await {
+            pause = match runtime::timeout(pause.min(leader.remaining()), changes.changed()).await {
                 Ok(Ok(())) => RETRY_PAUSE_MIN,
-                Ok(Err(_)) => return Err(Unavailable::Stopped),
+                Ok(Err(_)) => return Err(LedgerUnavailable::Stopped),
                 Err(_) => (pause * 2).min(RETRY_PAUSE_MAX),
             };
         };
-        let mut revision = *self.0.shared_state.revision.borrow();
-        while revision.index < confirmed.index {
-            let applied = revision.index;
-            revision =
-                self.revised(deadline.min(runtime::now() + stall), |r| (r.index > applied).then_some(*r)).await?;
+        let mut position = *self.0.shared_state.applied_position.borrow();
+        while position.index < confirmed.index {
+            let applied = position.index;
+            position = self
+                .wait_for_position(deadline.min(runtime::now() + stall), |r| (r.index > applied).then_some(*r))
+                .await?;
         }
         // A halted node may have a wrong state, so it must not serve reads.
-        if self.0.halt.halted() {
-            return Err(Unavailable::Stopped);
+        if self.0.halt.is_halted() {
+            return Err(LedgerUnavailable::Stopped);
         }
-        self.0.read_index.catch_up(&confirmed);
-        Ok(Revision { started_at: confirmed.started_at, ..revision })
+        self.0.read_index.mark_caught_up(&confirmed);
+        Ok(AppliedPosition { started_at: confirmed.started_at, ..position })
     }
 
     /// True if the last read index round found no leader with a majority.
@@ -191,116 +206,126 @@ impl Ledger {
 
     /// How much of the log this node has applied. `started_at` is [`Ledger::last_confirmed_round_start`], or zero
     /// before the first confirmed round.
-    pub fn revision(&self) -> Revision {
+    pub fn applied_position(&self) -> AppliedPosition {
         // Read the time before the view: the records must not be older than the round.
-        let started_at = self.confirmed_at().unwrap_or_default();
-        Revision { started_at, ..self.view().revision() }
+        let started_at = self.last_confirmed_round_start().unwrap_or_default();
+        AppliedPosition { started_at, ..self.view().applied_position() }
     }
 
-    /// Start of the last read index round that was confirmed and that this node has caught up with, by `Clock::awake_and_asleep`.
+    /// Start of the last read index round that was confirmed and that this node has caught up with, by `Clock::boottime`.
     /// A view taken after this call is no older than that. `None` before the first such round: nothing counts as fresh then.
-    pub fn confirmed_at(&self) -> Option<Duration> {
-        self.0.read_index.caught_up()
+    pub fn last_confirmed_round_start(&self) -> Option<Duration> {
+        self.0.read_index.caught_up_round_start()
     }
 
-    pub fn subscribe(&self) -> watch::Receiver<Revision> {
-        self.0.shared_state.revision.subscribe()
+    pub fn subscribe(&self) -> watch::Receiver<AppliedPosition> {
+        self.0.shared_state.applied_position.subscribe()
     }
 
     /// The outcome of a transaction, as long as it is remembered. `None` until this node's view shows the result: the caller may
     /// then read it from any node, and read index rounds rely on that.
-    pub fn outcome(&self, id: &TxnId) -> Option<Outcome> {
+    pub fn txn_outcome(&self, id: &TxnId) -> Option<TxnOutcome> {
         let (outcome, txn_count) = {
             let machine = self.0.shared_state.machine.lock();
-            (machine.outcome(id)?.clone(), machine.place().txn_count)
+            (machine.outcome(id)?.clone(), machine.applied_state().txn_count)
         };
-        (self.view().revision().txn_count >= txn_count).then_some(outcome)
+        (self.view().applied_position().txn_count >= txn_count).then_some(outcome)
     }
 
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> LedgerStatus {
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let (soundness, state) = {
             let machine = self.0.shared_state.machine.lock();
-            (machine.soundness(), machine.checkpoint())
+            (machine.verification(), machine.checkpoint())
         };
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        Status {
+        LedgerStatus {
             node: self.node(),
             disk: self.disk_id(),
             incarnation: self.incarnation(),
             lineage: self.lineage(),
             leader: metrics.current_leader.map(NodeId),
             term: metrics.current_term,
-            role: role(metrics.state),
+            role: to_raft_role(metrics.state),
             last_log_index: metrics.last_log_index.unwrap_or(0),
-            applied_index: self.revision().index,
-            revision: self.revision(),
+            applied_index: self.applied_position().index,
+            position: self.applied_position(),
             members: membership.nodes().map(|(id, _)| (NodeId(*id), voters.contains(id))).collect(),
-            votes: membership.get_joint_config().iter().map(|set| set.iter().copied().map(NodeId).collect()).collect(),
-            moving: membership.get_joint_config().len() > 1,
-            matched: matched(&metrics),
-            links: self.view().0.chain.length(),
+            voter_sets: membership
+                .get_joint_config()
+                .iter()
+                .map(|set| set.iter().copied().map(NodeId).collect())
+                .collect(),
+            in_joint_consensus: membership.get_joint_config().len() > 1,
+            matched: matched_indexes(&metrics),
+            config_chain_length: self.view().0.chain.length(),
             installed_index: soundness.installed,
             agreed_index: soundness.agreed,
-            proven: soundness.proven(),
-            trusted: soundness.trusted(),
-            asking: !self.0.rollback_check.is_answered(),
+            proven: soundness.is_proven(),
+            trusted: soundness.is_trusted(),
+            rollback_check_pending: !self.0.rollback_check.has_passed(),
             state,
         }
     }
 
     pub fn metrics(&self) -> LedgerMetrics {
         let (raft, view) = (self.0.raft.metrics().borrow_watched().clone(), self.view());
-        let (applied, founded) = (view.revision().index, view.head().is_some());
-        LedgerMetrics::of(&raft, &self.0.shared_state.counts, applied, founded, |index| self.0.log.age(index))
+        let (applied, initialized) = (view.applied_position().index, view.newest_config().is_some());
+        LedgerMetrics::from_raft_metrics(&raft, &self.0.shared_state.counters, applied, initialized, |index| {
+            self.0.log.entry_age(index)
+        })
     }
 
     /// Writes a checkpoint, with which every node compares its state. Fails unless a majority of voters has the same state.
-    pub async fn checkpoint(&self, deadline: Duration) -> Result<Outcome, ProposeFailed> {
-        self.0.keeper.checkpoint(deadline).await
+    pub async fn propose_checkpoint(&self, deadline: Duration) -> Result<TxnOutcome, ProposeFailed> {
+        self.0.background_tasks.propose_checkpoint(deadline).await
     }
 
     /// True if this node may be unsealed: no snapshot was installed since a checkpoint last confirmed its state, or
     /// [`Ledger::vouch`] has found a majority with the same state since.
-    pub fn trusted(&self) -> bool {
-        self.0.shared_state.machine.lock().soundness().trusted() || mutation!(OpenedUnproven)
+    pub fn is_state_trusted(&self) -> bool {
+        self.0.shared_state.machine.lock().verification().is_trusted() || mutation!(OpenedUnproven)
     }
 
     /// Asks the voters whether they have the same state, if this node's state is in doubt. A checkpoint would prove it too, but
     /// cannot be written while all nodes are sealed.
-    pub async fn vouch(&self, limit: Duration) -> bool {
-        if !self.trusted()
-            && let Some(own) = self.0.keeper.corruption_checker.own()
-            && self.0.keeper.corruption_checker.verdict(&own, limit).await == Verdict::Agreed
+    pub async fn confirm_state_with_voters(&self, limit: Duration) -> bool {
+        if !self.is_state_trusted()
+            && let Some(own) = self.0.background_tasks.corruption_checker.own_checkpoint()
+            && self.0.background_tasks.corruption_checker.compare_with_voters(&own, limit).await == StateVerdict::Agreed
         {
-            self.0.shared_state.machine.lock().vouched(own.index);
+            self.0.shared_state.machine.lock().mark_confirmed_by_voters(own.index);
         }
-        self.trusted()
+        self.is_state_trusted()
     }
 
     /// Advances cluster time if it has not moved for the configured interval. `None` if that is not due.
-    pub async fn tick_if_due(&self, deadline: Duration) -> Option<Result<Outcome, ProposeFailed>> {
-        if !self.0.keeper.tick_due(self.0.config.timings.tick_ms) {
+    pub async fn tick_if_due(&self, deadline: Duration) -> Option<Result<TxnOutcome, ProposeFailed>> {
+        if !self.0.background_tasks.is_tick_due(self.0.config.timings.tick_ms) {
             return None;
         }
-        self.0.keeper.tick(deadline).await
+        self.0.background_tasks.propose_tick(deadline).await
     }
 
     /// Advances cluster time to `to`, which the clocks of most voters must have reached. `None` if cluster time is already there.
-    pub async fn move_time(&self, to: UnixMs, deadline: Duration) -> Option<Result<Outcome, ProposeFailed>> {
-        self.0.keeper.move_time(to, deadline).await
+    pub async fn advance_cluster_time(
+        &self,
+        to: UnixMs,
+        deadline: Duration,
+    ) -> Option<Result<TxnOutcome, ProposeFailed>> {
+        self.0.background_tasks.advance_cluster_time(to, deadline).await
     }
 
     /// For the simulator: changes the state's hashes in memory, as a flipped bit would.
     #[cfg(feature = "mutants")]
-    pub fn stray(&self) {
-        self.0.shared_state.machine.lock().stray();
+    pub fn corrupt_state_hashes(&self) {
+        self.0.shared_state.machine.lock().corrupt_hashes();
     }
 
     /// Addresses where another node may listen: as announced, and as configured.
-    pub fn places(&self, node: NodeId) -> Vec<String> {
-        self.0.peers.places(node)
+    pub fn peer_addresses(&self, node: NodeId) -> Vec<String> {
+        self.0.peers.candidate_addresses(node)
     }
 
     /// True if a member has neither answered nor called this node for some seconds.
@@ -309,28 +334,28 @@ impl Ledger {
     }
 
     /// How often another node has started on its disk, as far as this node knows. 0 if unknown.
-    pub fn known_starts(&self, node: NodeId) -> u64 {
-        self.0.rollback_check.memory.of(node).start.map_or(0, |(number, _)| number)
+    pub fn known_start_count(&self, node: NodeId) -> u64 {
+        self.0.rollback_check.memory.facts_about(node).start.map_or(0, |(number, _)| number)
     }
 
     /// If this node leads, transfers leadership to the voter with the longest log, and waits until another node leads.
-    pub async fn transfer_leader(&self, deadline: Duration) -> Result<(), Unavailable> {
+    pub async fn transfer_leader(&self, deadline: Duration) -> Result<(), LedgerUnavailable> {
         if !self.0.raft.is_leader() {
             return Ok(());
         }
-        let Some(successor) = self.successor() else { return Err(Unavailable::NoQuorum) };
+        let Some(successor) = self.voter_with_longest_log() else { return Err(LedgerUnavailable::NoQuorum) };
         let me = self.node().0;
-        let mut news = self.0.raft.server_metrics();
-        self.0.raft.trigger().transfer_leader(successor).await.map_err(|_| Unavailable::Stopped)?;
-        let gone = news.wait_until(move |m| m.current_leader.is_some_and(|leader| leader != me));
+        let mut changes = self.0.raft.server_metrics();
+        self.0.raft.trigger().transfer_leader(successor).await.map_err(|_| LedgerUnavailable::Stopped)?;
+        let gone = changes.wait_until(move |m| m.current_leader.is_some_and(|leader| leader != me));
         match runtime::timeout(deadline, gone).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(Unavailable::Stopped),
-            Err(_) => Err(Unavailable::NoQuorum),
+            Ok(Err(_)) => Err(LedgerUnavailable::Stopped),
+            Err(_) => Err(LedgerUnavailable::NoQuorum),
         }
     }
 
-    fn successor(&self) -> Option<u64> {
+    fn voter_with_longest_log(&self) -> Option<u64> {
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
         let matched = metrics.replication?;
@@ -339,8 +364,8 @@ impl Ledger {
     }
 
     /// Makes Raft take a snapshot now, so that the log before it can be purged.
-    pub async fn trigger_snapshot(&self) -> Result<(), Unavailable> {
-        self.0.raft.trigger().snapshot().await.map_err(|_| Unavailable::Stopped)
+    pub async fn trigger_snapshot(&self) -> Result<(), LedgerUnavailable> {
+        self.0.raft.trigger().snapshot().await.map_err(|_| LedgerUnavailable::Stopped)
     }
 
     /// Stops Raft. Acknowledged writes are already durable.
@@ -353,27 +378,34 @@ impl Ledger {
     }
 
     /// Answers a frame of a kind that the ledger handles. The error names the reason of a refusal.
-    pub fn handle(&self, from: PeerCertificate, frame: Frame) -> BoxFuture<'static, Result<Bytes, String>> {
+    pub fn handle_frame(&self, from: PeerCertificate, frame: Frame) -> BoxFuture<'static, Result<Bytes, String>> {
         let handler = self.0.handler.clone();
         Box::pin(async move { handler.handle(from, frame).await })
     }
 
-    async fn revised<R>(&self, deadline: Instant, pick: impl FnMut(&Revision) -> Option<R>) -> Result<R, Unavailable> {
-        let mut revision = self.0.shared_state.revision.subscribe();
-        match runtime::timeout_at(deadline, revision.until(pick)).await {
+    async fn wait_for_position<R>(
+        &self,
+        deadline: Instant,
+        pick: impl FnMut(&AppliedPosition) -> Option<R>,
+    ) -> Result<R, LedgerUnavailable> {
+        let mut position = self.0.shared_state.applied_position.subscribe();
+        match runtime::timeout_at(deadline, position.wait_for(pick)).await {
             Ok(Ok(picked)) => Ok(picked),
-            Ok(Err(_)) => Err(Unavailable::Stopped),
-            Err(_) => Err(self.unavailable(Unavailable::Behind)),
+            Ok(Err(_)) => Err(LedgerUnavailable::Stopped),
+            Err(_) => Err(self.stopped_if_halted_or(LedgerUnavailable::Behind)),
         }
     }
 
-    fn unavailable(&self, otherwise: Unavailable) -> Unavailable {
-        if self.0.halt.halted() { Unavailable::Stopped } else { otherwise }
+    fn stopped_if_halted_or(&self, otherwise: LedgerUnavailable) -> LedgerUnavailable {
+        if self.0.halt.is_halted() { LedgerUnavailable::Stopped } else { otherwise }
     }
 }
 
 #[cfg(test)]
-use {crate::install::Installer, crate::raft::snapshot::Image, crate::raft::snapshot_sender::SnapshotSender};
+use {
+    crate::install::SnapshotInstaller, crate::raft::snapshot::SnapshotContent,
+    crate::raft::snapshot_sender::SnapshotSender,
+};
 
 #[cfg(test)]
 impl Ledger {
@@ -389,7 +421,7 @@ impl Ledger {
         &self.0.snapshot_receiver
     }
 
-    pub(crate) fn installer(&self) -> &Installer {
+    pub(crate) fn installer(&self) -> &SnapshotInstaller {
         &self.0.handler.installer
     }
 
@@ -397,8 +429,8 @@ impl Ledger {
     pub(crate) async fn snapshot_sender(&self) -> Arc<SnapshotSender> {
         match self.0.raft.get_snapshot().await {
             Ok(Some(snapshot)) => match snapshot.snapshot {
-                Image::Own(snapshot_sender) => snapshot_sender,
-                Image::Proven(_) => panic!("a node sends its own state"),
+                SnapshotContent::Own(snapshot_sender) => snapshot_sender,
+                SnapshotContent::Verified(_) => panic!("a node sends its own state"),
             },
             Ok(None) | Err(_) => panic!("there is a state to send"),
         }
@@ -406,12 +438,12 @@ impl Ledger {
 }
 
 /// If this node leads: the log index up to which each node's log matches its own.
-fn matched(metrics: &openraft::RaftMetrics<crate::raft::Types>) -> BTreeMap<NodeId, u64> {
+fn matched_indexes(metrics: &openraft::RaftMetrics<crate::raft::Types>) -> BTreeMap<NodeId, u64> {
     let replication = metrics.replication.iter().flatten();
     replication.map(|(node, at)| (NodeId(*node), at.map_or(0, |at| at.index))).collect()
 }
 
-fn role(state: ServerState) -> RaftRole {
+fn to_raft_role(state: ServerState) -> RaftRole {
     match state {
         ServerState::Leader => RaftRole::Leader,
         ServerState::Candidate => RaftRole::Candidate,

@@ -13,7 +13,7 @@ mod discovery;
 #[doc(hidden)]
 pub mod fuzz;
 mod install;
-mod leaders;
+mod leader_tracker;
 mod ledger;
 mod machine;
 mod membership_reconciler;
@@ -37,16 +37,17 @@ mod tests;
 mod types;
 mod watermark;
 
-pub use leaders::LEADER_SILENCE;
-pub use ledger::{Ledger, Met};
+pub use leader_tracker::LEADER_SILENCE;
+pub use ledger::{JoinableCluster, Ledger};
 pub use machine::LedgerView;
 pub use metrics::LedgerMetrics;
-pub use raft::restore::{RestoreFailed, Restored, Restoring};
-pub use recovery_blocker::{MemberAnswer, MemberFound, RecoveryBlocker};
-pub use rolled_back::{Forgotten, RolledBack};
+pub use raft::restore::{RestoreFailed, RestoredSnapshot, SnapshotRestore};
+pub use recovery_blocker::{MemberAnswer, MemberProbeResult, RecoveryBlocker};
+pub use rolled_back::{DiskRollback, RollbackLoss};
 pub use snapshot_export::SnapshotExport;
-pub(crate) use types::Halt;
+pub(crate) use types::HaltHandle;
 pub use types::{
-    Env, Fatal, InitializeFailed, LedgerConfig, Observer, PinRefused, Proof, ProposeFailed, RaftRole, Revision,
-    StartFailed, Status, Timings, TxnSigner, Unavailable, Unknown,
+    AppliedPosition, ClusterProof, FatalError, InDoubtTxn, InitializeFailed, LedgerConfig, LedgerEnv,
+    LedgerEventObserver, LedgerStatus, LedgerTimings, LedgerUnavailable, PinRefused, ProposeFailed, RaftRole,
+    StartFailed, TxnSigner,
 };

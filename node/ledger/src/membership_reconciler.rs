@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the leader compares Raft's membership with the member list.
-const LOOK_EACH: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause after the voters have changed, in which Raft's metrics catch up with the change.
-const AFTER_VOTE: Duration = Duration::from_millis(5);
+const PAUSE_AFTER_VOTER_CHANGE: Duration = Duration::from_millis(5);
 /// Longest pause before a failed step is tried again.
-const LOOK_AGAIN_MAX: Duration = Duration::from_secs(2);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Longest wait for one step. After that, the membership is compared again.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A learner has caught up when it is at most this many entries behind.
 pub(crate) const CAUGHT_UP_WITHIN: u64 = 256;
 
@@ -41,12 +41,12 @@ struct CurrentMembership {
     /// Nodes that are at most `CAUGHT_UP_WITHIN` entries behind the leader.
     caught_up: BTreeSet<NodeId>,
     /// All nodes except the leader, the longest log first.
-    by_log: Vec<NodeId>,
+    by_log_length: Vec<NodeId>,
 }
 
 /// The next step towards the member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
+enum MembershipStep {
     Add(NodeId),
     Vote(BTreeSet<NodeId>),
     HandOver(NodeId),
@@ -55,45 +55,47 @@ enum Step {
 
 impl MembershipReconciler {
     pub async fn run(self: Arc<Self>) {
-        let mut wait = LOOK_EACH;
+        let mut wait = POLL_INTERVAL;
         loop {
             runtime::sleep(wait).await;
-            wait = match self.look().await {
+            wait = match self.reconcile_once().await {
                 // A leader that has given its vote to another region hands over at once: until then every write crosses the link twice.
-                Ok(Some(Step::Vote(_))) => AFTER_VOTE,
-                Ok(_) => LOOK_EACH,
+                Ok(Some(MembershipStep::Vote(_))) => PAUSE_AFTER_VOTER_CHANGE,
+                Ok(_) => POLL_INTERVAL,
                 Err(why) => {
                     tracing::warn!(why, "a change of Raft's membership failed, and is tried again");
-                    (wait * 2).clamp(LOOK_EACH, LOOK_AGAIN_MAX)
+                    (wait * 2).clamp(POLL_INTERVAL, RETRY_PAUSE_MAX)
                 }
             };
         }
     }
 
     /// Takes the next step towards the member list, if there is one, and returns it.
-    async fn look(&self) -> Result<Option<Step>, String> {
+    async fn reconcile_once(&self) -> Result<Option<MembershipStep>, String> {
         // In recovery mode, the node votes alone. It must add no other node until the mandate is in the config chain.
-        if !self.raft.is_leader() || self.peers.recovery_grant().is_some() {
+        if !self.raft.is_leader() || self.peers.pending_mandate().is_some() {
             return Ok(None);
         }
-        let Some(lead) = self.lead() else { return Ok(None) };
-        let roster = self.shared_state.view.read().roster().cloned();
-        let Some(step) = roster.and_then(|roster| next(&roster, &self.seated(), self.peers.node())) else {
+        let Some(lead) = self.own_committed_leader_id() else { return Ok(None) };
+        let member_list = self.shared_state.view.read().member_list().cloned();
+        let Some(step) =
+            member_list.and_then(|member_list| next_step(&member_list, &self.current_membership(), self.peers.node()))
+        else {
             return Ok(None);
         };
         tracing::info!(?step, "changing Raft's membership to match the roster");
-        let taken = runtime::timeout(PATIENCE, self.take(step.clone(), lead)).await;
+        let taken = runtime::timeout(STEP_TIMEOUT, self.execute_step(step.clone(), lead)).await;
         taken.map_err(|_| "it has not been confirmed yet")?.map(|()| Some(step))
     }
 
     /// The leader id under which this node may change the membership.
-    fn lead(&self) -> Option<LeaderId> {
+    fn own_committed_leader_id(&self) -> Option<LeaderId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        committed_lead(&metrics.vote, metrics.cluster_committed.as_ref())
+        committed_leader_id(&metrics.vote, metrics.cluster_committed.as_ref())
     }
 
-    fn seated(&self) -> CurrentMembership {
+    fn current_membership(&self) -> CurrentMembership {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let last = metrics.last_log_index.unwrap_or(0);
         let membership = metrics.membership_config.membership();
@@ -107,19 +109,19 @@ impl MembershipReconciler {
         CurrentMembership {
             voters: membership.get_joint_config().iter().map(set).collect(),
             nodes: membership.nodes().map(|(id, _)| NodeId(*id)).collect(),
-            by_log: by_log.into_iter().map(NodeId).collect(),
+            by_log_length: by_log.into_iter().map(NodeId).collect(),
             caught_up: matched.iter().filter_map(|(node, at)| near((*node, at.map(|at| at.index)))).collect(),
         }
     }
 
     /// If a step fails, the leader takes it again after a pause.
-    async fn take(&self, step: Step, lead: LeaderId) -> Result<(), String> {
+    async fn execute_step(&self, step: MembershipStep, lead: LeaderId) -> Result<(), String> {
         let ids = |nodes: BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect::<BTreeSet<u64>>();
         let change = match step {
-            Step::Add(node) => ChangeMembers::AddNodes(BTreeMap::from([(node.0, EmptyNode {})])),
-            Step::Vote(voters) => ChangeMembers::ReplaceAllVoters(ids(voters)),
-            Step::Drop(nodes) => ChangeMembers::RemoveNodes(ids(nodes)),
-            Step::HandOver(successor) => {
+            MembershipStep::Add(node) => ChangeMembers::AddNodes(BTreeMap::from([(node.0, EmptyNode {})])),
+            MembershipStep::Vote(voters) => ChangeMembers::ReplaceAllVoters(ids(voters)),
+            MembershipStep::Drop(nodes) => ChangeMembers::RemoveNodes(ids(nodes)),
+            MembershipStep::HandOver(successor) => {
                 let handed = self.raft.trigger().transfer_leader(successor.0).await;
                 return handed.map_err(|why| why.to_string());
             }
@@ -132,139 +134,142 @@ impl MembershipReconciler {
 /// The leader id of `vote`, if an entry of its own term is committed. Before that, a membership change of an earlier leader could still be
 /// committed beside a new one, by a majority that shares no node with the other: acknowledged writes would be lost. openraft checks this
 /// itself from 0.10.2 on.
-fn committed_lead(vote: &Vote, committed: Option<&LogId>) -> Option<LeaderId> {
+fn committed_leader_id(vote: &Vote, committed: Option<&LogId>) -> Option<LeaderId> {
     let own = committed.is_some_and(|last| last.leader_id == vote.leader_id);
     (vote.committed && own).then_some(vote.leader_id)
 }
 
 /// The next step towards the member list. `None` if the membership matches it, or a new voter has not caught up yet.
-fn next(roster: &MemberList, now: &CurrentMembership, leader: NodeId) -> Option<Step> {
-    let (wanted, present) = (roster.voters(), roster.present());
-    if let Some(node) = present.difference(&now.nodes).next() {
-        return Some(Step::Add(*node));
+fn next_step(member_list: &MemberList, current: &CurrentMembership, leader: NodeId) -> Option<MembershipStep> {
+    let (wanted, present) = (member_list.voters(), member_list.active_nodes());
+    if let Some(node) = present.difference(&current.nodes).next() {
+        return Some(MembershipStep::Add(*node));
     }
-    let seated = now.voters.iter().all(|voters| *voters == wanted);
-    if !seated {
-        let old = now.voters.iter().flatten().collect::<BTreeSet<_>>();
-        let ready = wanted.iter().all(|node| old.contains(node) || now.caught_up.contains(node));
+    let voters_match = current.voters.iter().all(|voters| *voters == wanted);
+    if !voters_match {
+        let old = current.voters.iter().flatten().collect::<BTreeSet<_>>();
+        let ready = wanted.iter().all(|node| old.contains(node) || current.caught_up.contains(node));
         // A node that is down cannot take over the lead: writes would wait for an election, and the next leader might do the same.
         let may_lead = |node: &&NodeId| {
-            now.caught_up.contains(node) && now.voters.iter().chain([&wanted]).all(|voters| voters.contains(node))
+            current.caught_up.contains(node)
+                && current.voters.iter().chain([&wanted]).all(|voters| voters.contains(node))
         };
-        let successor = now.by_log.iter().find(may_lead);
+        let successor = current.by_log_length.iter().find(may_lead);
         return match successor {
             // A leader that will not be a voter any more hands over first, so that writes need not wait for an election.
-            Some(successor) if !wanted.contains(&leader) => Some(Step::HandOver(*successor)),
-            Some(_) | None => ready.then_some(Step::Vote(wanted)),
+            Some(successor) if !wanted.contains(&leader) => Some(MembershipStep::HandOver(*successor)),
+            Some(_) | None => ready.then_some(MembershipStep::Vote(wanted)),
         };
     }
     // All voters were replaced in one step, the leader too. openraft would let it continue to lead as a learner.
-    let voter = now.by_log.iter().find(|node| wanted.contains(node)).filter(|_| !wanted.contains(&leader));
+    let voter = current.by_log_length.iter().find(|node| wanted.contains(node)).filter(|_| !wanted.contains(&leader));
     if let Some(successor) = voter {
-        return Some(Step::HandOver(*successor));
+        return Some(MembershipStep::HandOver(*successor));
     }
-    let gone: BTreeSet<NodeId> = now.nodes.difference(&present).copied().collect();
-    (!gone.is_empty()).then_some(Step::Drop(gone))
+    let gone: BTreeSet<NodeId> = current.nodes.difference(&present).copied().collect();
+    (!gone.is_empty()).then_some(MembershipStep::Drop(gone))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use claviger_core::member_list::{Member, Role};
+    use claviger_core::member_list::{Member, MemberRole};
     use claviger_core::name::{DiskId, VerifyingKey};
 
-    fn roster(lines: &[(u64, Role)]) -> MemberList {
-        let line = |(n, role): &(u64, Role)| {
+    fn member_list_with_roles(roles: &[(u64, MemberRole)]) -> MemberList {
+        let member = |(n, role): &(u64, MemberRole)| {
             let byte = *n as u8;
             Member { node: NodeId(*n), key: VerifyingKey([byte; 32]), disk: DiskId([byte; 16]), role: *role }
         };
-        MemberList { epoch: 2, members: lines.iter().map(line).collect(), before: set(&[1]) }
+        MemberList { epoch: 2, members: roles.iter().map(member).collect(), previous_voters: node_set(&[1]) }
     }
 
-    fn set(nodes: &[u64]) -> BTreeSet<NodeId> {
+    fn node_set(nodes: &[u64]) -> BTreeSet<NodeId> {
         nodes.iter().copied().map(NodeId).collect()
     }
 
-    fn seated(voters: &[&[u64]], nodes: &[u64], caught_up: &[u64]) -> CurrentMembership {
-        let voters = voters.iter().map(|v| set(v)).collect();
-        let by_log = caught_up.iter().copied().map(NodeId).collect();
-        CurrentMembership { voters, nodes: set(nodes), caught_up: set(caught_up), by_log }
+    fn membership(voters: &[&[u64]], nodes: &[u64], caught_up: &[u64]) -> CurrentMembership {
+        let voters = voters.iter().map(|v| node_set(v)).collect();
+        let by_log_length = caught_up.iter().copied().map(NodeId).collect();
+        CurrentMembership { voters, nodes: node_set(nodes), caught_up: node_set(caught_up), by_log_length }
     }
 
     #[test]
     fn refuses_to_change_the_membership_before_an_entry_of_its_own_term_is_committed() {
         let at = |term, index| LogId::new(LeaderId { term, node_id: 1 }, index);
         let leads = Vote::new_committed(3, 1);
-        assert_eq!([None, Some(at(2, 9))].map(|last| committed_lead(&leads, last.as_ref())), [None, None]);
-        assert_eq!(committed_lead(&leads, Some(&at(3, 10))), Some(leads.leader_id));
-        assert_eq!(committed_lead(&Vote::new(3, 1), Some(&at(3, 10))), None, "it is a candidate");
+        assert_eq!([None, Some(at(2, 9))].map(|last| committed_leader_id(&leads, last.as_ref())), [None, None]);
+        assert_eq!(committed_leader_id(&leads, Some(&at(3, 10))), Some(leads.leader_id));
+        assert_eq!(committed_leader_id(&Vote::new(3, 1), Some(&at(3, 10))), None, "it is a candidate");
     }
 
     #[test]
     fn a_node_joins_as_learner_and_votes_when_it_has_caught_up() {
-        use Role::{Learner, Voter};
-        let joined = roster(&[(1, Voter), (2, Voter), (3, Voter), (4, Learner)]);
-        let three = seated(&[&[1, 2, 3]], &[1, 2, 3], &[1, 2, 3]);
-        assert_eq!(next(&joined, &three, NodeId(1)), Some(Step::Add(NodeId(4))));
-        let learns = seated(&[&[1, 2, 3]], &[1, 2, 3, 4], &[1, 2, 3]);
-        assert_eq!(next(&joined, &learns, NodeId(1)), None);
-        let promoted = roster(&[(1, Voter), (2, Voter), (3, Voter), (4, Voter)]);
-        assert_eq!(next(&promoted, &learns, NodeId(1)), None, "it has not caught up");
-        let caught_up = CurrentMembership { caught_up: set(&[1, 2, 3, 4]), ..learns };
-        assert_eq!(next(&promoted, &caught_up, NodeId(1)), Some(Step::Vote(set(&[1, 2, 3, 4]))));
-        let between = seated(&[&[1, 2, 3], &[1, 2, 3, 4]], &[1, 2, 3, 4], &[1, 2, 3]);
+        use MemberRole::{Learner, Voter};
+        let joined = member_list_with_roles(&[(1, Voter), (2, Voter), (3, Voter), (4, Learner)]);
+        let three = membership(&[&[1, 2, 3]], &[1, 2, 3], &[1, 2, 3]);
+        assert_eq!(next_step(&joined, &three, NodeId(1)), Some(MembershipStep::Add(NodeId(4))));
+        let learns = membership(&[&[1, 2, 3]], &[1, 2, 3, 4], &[1, 2, 3]);
+        assert_eq!(next_step(&joined, &learns, NodeId(1)), None);
+        let promoted = member_list_with_roles(&[(1, Voter), (2, Voter), (3, Voter), (4, Voter)]);
+        assert_eq!(next_step(&promoted, &learns, NodeId(1)), None, "it has not caught up");
+        let caught_up = CurrentMembership { caught_up: node_set(&[1, 2, 3, 4]), ..learns };
+        assert_eq!(next_step(&promoted, &caught_up, NodeId(1)), Some(MembershipStep::Vote(node_set(&[1, 2, 3, 4]))));
+        let between = membership(&[&[1, 2, 3], &[1, 2, 3, 4]], &[1, 2, 3, 4], &[1, 2, 3]);
         assert_eq!(
-            next(&promoted, &between, NodeId(1)),
-            Some(Step::Vote(set(&[1, 2, 3, 4]))),
+            next_step(&promoted, &between, NodeId(1)),
+            Some(MembershipStep::Vote(node_set(&[1, 2, 3, 4]))),
             "it completes the joint consensus"
         );
     }
 
     #[test]
     fn a_dead_voter_is_replaced_in_one_step_and_dropped_when_it_is_retired() {
-        use Role::{Learner, Retired, Voter};
-        let swapped = roster(&[(1, Voter), (2, Voter), (3, Learner), (4, Voter)]);
-        let now = seated(&[&[1, 2, 3]], &[1, 2, 3, 4], &[1, 2, 4]);
-        assert_eq!(next(&swapped, &now, NodeId(1)), Some(Step::Vote(set(&[1, 2, 4]))));
-        let done = seated(&[&[1, 2, 4]], &[1, 2, 3, 4], &[1, 2, 4]);
-        assert_eq!(next(&swapped, &done, NodeId(1)), None, "a learner may stay");
-        let retired = roster(&[(1, Voter), (2, Voter), (3, Retired), (4, Voter)]);
-        assert_eq!(next(&retired, &done, NodeId(1)), Some(Step::Drop(set(&[3]))));
+        use MemberRole::{Learner, Retired, Voter};
+        let swapped = member_list_with_roles(&[(1, Voter), (2, Voter), (3, Learner), (4, Voter)]);
+        let now = membership(&[&[1, 2, 3]], &[1, 2, 3, 4], &[1, 2, 4]);
+        assert_eq!(next_step(&swapped, &now, NodeId(1)), Some(MembershipStep::Vote(node_set(&[1, 2, 4]))));
+        let done = membership(&[&[1, 2, 4]], &[1, 2, 3, 4], &[1, 2, 4]);
+        assert_eq!(next_step(&swapped, &done, NodeId(1)), None, "a learner may stay");
+        let retired = member_list_with_roles(&[(1, Voter), (2, Voter), (3, Retired), (4, Voter)]);
+        assert_eq!(next_step(&retired, &done, NodeId(1)), Some(MembershipStep::Drop(node_set(&[3]))));
     }
 
     #[test]
-    fn all_votes_move_in_one_step_and_the_lead_follows_them() {
-        use Role::{Learner, Voter};
-        let moved = roster(&[(1, Learner), (2, Learner), (3, Voter), (4, Voter)]);
-        let now = seated(&[&[1, 2]], &[1, 2, 3, 4], &[1, 2, 3]);
-        assert_eq!(next(&moved, &now, NodeId(1)), None, "one has not caught up");
-        let now = seated(&[&[1, 2]], &[1, 2, 3, 4], &[1, 2, 3, 4]);
-        assert_eq!(next(&moved, &now, NodeId(1)), Some(Step::Vote(set(&[3, 4]))));
-        let done = seated(&[&[3, 4]], &[1, 2, 3, 4], &[1, 2, 4, 3]);
-        assert_eq!(next(&moved, &done, NodeId(1)), Some(Step::HandOver(NodeId(4))));
-        assert_eq!(next(&moved, &done, NodeId(4)), None);
+    fn all_voters_are_replaced_in_one_step_then_leadership_moves() {
+        use MemberRole::{Learner, Voter};
+        let moved = member_list_with_roles(&[(1, Learner), (2, Learner), (3, Voter), (4, Voter)]);
+        let now = membership(&[&[1, 2]], &[1, 2, 3, 4], &[1, 2, 3]);
+        assert_eq!(next_step(&moved, &now, NodeId(1)), None, "one has not caught up");
+        let now = membership(&[&[1, 2]], &[1, 2, 3, 4], &[1, 2, 3, 4]);
+        assert_eq!(next_step(&moved, &now, NodeId(1)), Some(MembershipStep::Vote(node_set(&[3, 4]))));
+        let done = membership(&[&[3, 4]], &[1, 2, 3, 4], &[1, 2, 4, 3]);
+        assert_eq!(next_step(&moved, &done, NodeId(1)), Some(MembershipStep::HandOver(NodeId(4))));
+        assert_eq!(next_step(&moved, &done, NodeId(4)), None);
     }
 
     #[test]
-    fn a_dead_voter_does_not_get_the_lead_when_the_others_give_their_votes_away() {
-        use Role::{Learner, Voter};
-        let moved = roster(&[(1, Learner), (2, Learner), (3, Voter), (4, Voter), (5, Voter)]);
-        let now =
-            CurrentMembership { by_log: vec![NodeId(3)], ..seated(&[&[1, 2, 3]], &[1, 2, 3, 4, 5], &[1, 2, 4, 5]) };
-        assert_eq!(next(&moved, &now, NodeId(1)), Some(Step::Vote(set(&[3, 4, 5]))));
+    fn dead_voter_does_not_become_leader_when_the_others_are_demoted() {
+        use MemberRole::{Learner, Voter};
+        let moved = member_list_with_roles(&[(1, Learner), (2, Learner), (3, Voter), (4, Voter), (5, Voter)]);
+        let now = CurrentMembership {
+            by_log_length: vec![NodeId(3)],
+            ..membership(&[&[1, 2, 3]], &[1, 2, 3, 4, 5], &[1, 2, 4, 5])
+        };
+        assert_eq!(next_step(&moved, &now, NodeId(1)), Some(MembershipStep::Vote(node_set(&[3, 4, 5]))));
     }
 
     #[test]
-    fn a_leader_that_is_to_go_hands_over_first() {
-        use Role::{Learner, Voter};
-        let without = roster(&[(1, Learner), (2, Voter), (3, Voter)]);
-        let now = seated(&[&[1, 2, 3]], &[1, 2, 3], &[1, 2, 3]);
-        assert_eq!(next(&without, &now, NodeId(1)), Some(Step::HandOver(NodeId(2))));
-        assert_eq!(next(&without, &now, NodeId(2)), Some(Step::Vote(set(&[2, 3]))));
-        let one_is_off = seated(&[&[1, 2, 3]], &[1, 2, 3], &[1, 3, 2]);
+    fn demoted_leader_transfers_leadership_first() {
+        use MemberRole::{Learner, Voter};
+        let without = member_list_with_roles(&[(1, Learner), (2, Voter), (3, Voter)]);
+        let now = membership(&[&[1, 2, 3]], &[1, 2, 3], &[1, 2, 3]);
+        assert_eq!(next_step(&without, &now, NodeId(1)), Some(MembershipStep::HandOver(NodeId(2))));
+        assert_eq!(next_step(&without, &now, NodeId(2)), Some(MembershipStep::Vote(node_set(&[2, 3]))));
+        let one_is_off = membership(&[&[1, 2, 3]], &[1, 2, 3], &[1, 3, 2]);
         assert_eq!(
-            next(&without, &one_is_off, NodeId(1)),
-            Some(Step::HandOver(NodeId(3))),
+            next_step(&without, &one_is_off, NodeId(1)),
+            Some(MembershipStep::HandOver(NodeId(3))),
             "not to a node that lacks entries"
         );
     }

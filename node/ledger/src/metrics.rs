@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Counts events since the process started.
 #[derive(Default)]
-pub(crate) struct Counts {
+pub(crate) struct LedgerCounters {
     snapshots_taken: AtomicU64,
     snapshots_installed: AtomicU64,
     snapshots_resumed: AtomicU64,
@@ -19,27 +19,27 @@ pub(crate) struct Counts {
     disputes: AtomicU64,
 }
 
-impl Counts {
-    pub fn snapshot_taken(&self) {
+impl LedgerCounters {
+    pub fn count_snapshot_taken(&self) {
         self.snapshots_taken.fetch_add(1, Relaxed);
     }
 
-    pub fn snapshot_installed(&self) {
+    pub fn count_snapshot_installed(&self) {
         self.snapshots_installed.fetch_add(1, Relaxed);
     }
 
     /// A snapshot transfer continues where it was interrupted.
-    pub fn snapshot_resumed(&self) {
+    pub fn count_snapshot_resumed(&self) {
         self.snapshots_resumed.fetch_add(1, Relaxed);
     }
 
     /// A completely received snapshot was not valid.
-    pub fn snapshot_refused(&self) {
+    pub fn count_snapshot_refused(&self) {
         self.snapshots_refused.fetch_add(1, Relaxed);
     }
 
     /// A voter has reported another state than this node's.
-    pub fn disputed(&self) {
+    pub fn count_dispute(&self) {
         self.disputes.fetch_add(1, Relaxed);
     }
 }
@@ -49,9 +49,9 @@ pub struct LedgerMetrics {
     /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
     /// True if this node leads.
-    pub leads: bool,
+    pub is_leader: bool,
     /// True if this node votes, by the newest membership in its log.
-    pub votes: bool,
+    pub is_voter: bool,
     /// The newest term that this node knows.
     pub term: u64,
     pub last_log_index: u64,
@@ -73,16 +73,16 @@ pub struct LedgerMetrics {
     /// How often another voter reported a different state than this node's for the same entry, since the process started. Each case is a fault.
     pub disputes: u64,
     /// True if the cluster is initialized.
-    pub founded: bool,
+    pub initialized: bool,
 }
 
 impl LedgerMetrics {
     /// `age` returns how long ago the log entry at an index was appended.
-    pub(crate) fn of(
+    pub(crate) fn from_raft_metrics(
         raft: &RaftMetrics<Types>,
-        counts: &Counts,
+        counts: &LedgerCounters,
         applied_index: u64,
-        founded: bool,
+        initialized: bool,
         age: impl Fn(u64) -> Duration,
     ) -> LedgerMetrics {
         let last_log_index = raft.last_log_index.unwrap_or(0);
@@ -90,8 +90,8 @@ impl LedgerMetrics {
         let peers = peers.map(|(node, matched)| (NodeId(*node), matched.map_or(0, |matched| matched.index)));
         LedgerMetrics {
             leader: raft.current_leader.map(NodeId),
-            leads: raft.state.is_leader(),
-            votes: raft.membership_config.membership().voter_ids().any(|node| node == raft.id),
+            is_leader: raft.state.is_leader(),
+            is_voter: raft.membership_config.membership().voter_ids().any(|node| node == raft.id),
             term: raft.current_term,
             last_log_index,
             purged_index: raft.purged.map_or(0, |last| last.index),
@@ -103,7 +103,7 @@ impl LedgerMetrics {
             snapshots_resumed: counts.snapshots_resumed.load(Relaxed),
             snapshots_refused: counts.snapshots_refused.load(Relaxed),
             disputes: counts.disputes.load(Relaxed),
-            founded,
+            initialized,
         }
     }
 }

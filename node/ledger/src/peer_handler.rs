@@ -3,11 +3,11 @@
 use crate::connectivity::Connectivity;
 use crate::corruption_checker::CorruptionChecker;
 use crate::discovery::Discovery;
-use crate::install::Installer;
-use crate::peers::{Peers, Turned};
-use crate::raft::snapshot_receiver::{SnapshotReceiver, Taken, last_of};
-use crate::raft::wire::{Unreadable, Wire, need};
-use crate::raft::{Membership, Proposal, Raft, Snapshot, SnapshotMeta, Types, Vote, ballot};
+use crate::install::SnapshotInstaller;
+use crate::peers::{FrameRejection, Peers};
+use crate::raft::snapshot_receiver::{ReceiveOutcome, SnapshotReceiver, offered_last_log_id};
+use crate::raft::wire::{InvalidMessage, WireFormat, decode_required};
+use crate::raft::{Membership, Proposal, Raft, Snapshot, SnapshotMeta, Types, Vote, vote_to_ballot};
 use crate::read_index::ReadIndex;
 use crate::rollback_check::RollbackCheck;
 use bytes::Bytes;
@@ -30,18 +30,18 @@ use std::time::Duration;
 const PROPOSAL_MS_MAX: u64 = 10_000;
 /// Number of Raft frames after which a node without a cluster logs an error. A node that is just joining receives some before it has the
 /// genesis.
-const UNFOUNDED_FRAMES: u64 = 100;
+const UNINITIALIZED_FRAMES_BEFORE_ERROR: u64 = 100;
 /// Maximum number of terms that a peer may be ahead: elections without a pause would need months for that.
 const TERMS_AHEAD_MAX: u64 = 1 << 24;
 
-const MISSED: &str = "another node says that this node belongs to its cluster, but this disk holds no data of a \
+const EMPTY_DISK_MESSAGE: &str = "another node says that this node belongs to its cluster, but this disk holds no data of a \
                       cluster. If this node is not just joining, its disk was wiped, or another disk is mounted: mount \
                       the right disk, or replace this node by one with a new number (deploy/runbooks/lost-node.md)";
 
-pub(crate) struct PeerHandler {
+pub(crate) struct LedgerFrameHandler {
     pub peers: Arc<Peers>,
     pub raft: Raft,
-    pub installer: Installer,
+    pub installer: SnapshotInstaller,
     pub read_index: Arc<ReadIndex>,
     pub corruption_checker: Arc<CorruptionChecker>,
     pub rollback_check: Arc<RollbackCheck>,
@@ -49,87 +49,100 @@ pub(crate) struct PeerHandler {
     pub discovery: Arc<Discovery>,
     pub connectivity: Arc<Connectivity>,
     /// Number of Raft frames that came while this node belongs to no cluster.
-    pub unfounded: AtomicU64,
+    pub frames_while_uninitialized: AtomicU64,
 }
 
-impl PeerHandler {
+impl LedgerFrameHandler {
     /// Answers one frame, or returns the reason for a refusal.
     pub async fn handle(self: Arc<Self>, from: PeerCertificate, frame: Frame) -> Result<Bytes, String> {
         // Until the rollback check is complete, this node must not vote, acknowledge or confirm anything. It still answers the rollback checks
         // of others, because nodes that start together would otherwise wait for each other. It also answers discovery frames, which prove
         // themselves, so that a retired node hears of its retirement even if there is no leader.
         let always = matches!(frame.kind, FrameKind::RollbackCheck | FrameKind::Discovery);
-        if frame.kind != FrameKind::Discovery && self.peers.recovery_grant().is_some() {
-            return Err(Turned::InRecovery.to_string());
+        if frame.kind != FrameKind::Discovery && self.peers.pending_mandate().is_some() {
+            return Err(FrameRejection::InRecovery.to_string());
         }
-        if !always && !self.rollback_check.is_answered() {
-            return Err(Turned::Asking.to_string());
+        if !always && !self.rollback_check.has_passed() {
+            return Err(FrameRejection::RollbackCheckPending.to_string());
         }
         let answer = match frame.kind {
-            FrameKind::RollbackCheck => self.rollback_check(from, frame.body).await,
-            FrameKind::Raft => self.raft(from, frame.body).await,
-            FrameKind::Propose => self.propose(from, frame.body).await,
-            FrameKind::ReadIndex => self.read_index(from, frame.body).await,
-            FrameKind::Compare => self.compare(from, frame.body).await,
-            FrameKind::Connectivity => self.connectivity(from, frame.body),
+            FrameKind::RollbackCheck => self.handle_rollback_check(from, frame.body).await,
+            FrameKind::Raft => self.handle_raft_frame(from, frame.body).await,
+            FrameKind::Propose => self.handle_proposal(from, frame.body).await,
+            FrameKind::ReadIndex => self.handle_read_index(from, frame.body).await,
+            FrameKind::Compare => self.handle_compare(from, frame.body).await,
+            FrameKind::Connectivity => self.handle_connectivity(from, frame.body),
             FrameKind::Discovery => {
-                self.discovery.look_back(&from, &frame.body).await;
-                if let Some(address) = self.discovery.stranger_ahead(&from, &frame.body) {
+                self.discovery.verify_reported_split(&from, &frame.body).await;
+                if let Some(address) = self.discovery.address_of_unknown_node_with_longer_chain(&from, &frame.body) {
                     let discovery = self.discovery.clone();
-                    drop(runtime::spawn(async move { discovery.ask_back(&address).await }));
+                    drop(runtime::spawn(async move { discovery.sync_from_unknown_node(&address).await }));
                 }
                 self.discovery.handle(frame.body)
             }
             FrameKind::Init | FrameKind::Ceremony | FrameKind::Root | FrameKind::Status | FrameKind::Join => {
-                Err(Turned::Unreadable)
+                Err(FrameRejection::Unreadable)
             }
         };
-        answer.map_err(|turned| turned.to_string())
+        answer.map_err(|rejection| rejection.to_string())
     }
 
-    async fn raft(self: &Arc<Self>, from: PeerCertificate, body: Bytes) -> Result<Bytes, Turned> {
-        let sender = from.claims;
-        let opened = self.peers.open::<pb::RaftRequest>(from, body);
-        let (from, request) = opened.inspect_err(|turned| self.is_missed(sender, turned))?;
-        let body = match request.body.ok_or(Turned::Unreadable)? {
-            raft_request::Body::Append(append) => raft_reply::Body::Append(self.append(from, append).await?),
-            raft_request::Body::Vote(vote) => raft_reply::Body::Vote(self.vote(from, vote, false).await?),
-            raft_request::Body::PreVote(vote) => raft_reply::Body::Vote(self.vote(from, vote, true).await?),
-            raft_request::Body::Offer(offer) => raft_reply::Body::Snapshot(self.offer(from, offer).await?),
-            raft_request::Body::Snapshot(part) => raft_reply::Body::Snapshot(self.snapshot(from, part).await?),
-            raft_request::Body::Transfer(transfer) => raft_reply::Body::Transfer(self.transfer(from, transfer).await?),
+    async fn handle_raft_frame(self: &Arc<Self>, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
+        let sender = from.claimed_id;
+        let opened = self.peers.decode_enveloped::<pb::RaftRequest>(from, body);
+        let (from, request) = opened.inspect_err(|rejection| self.log_if_disk_seems_wiped(sender, rejection))?;
+        let body = match request.body.ok_or(FrameRejection::Unreadable)? {
+            raft_request::Body::Append(append) => raft_reply::Body::Append(self.handle_append(from, append).await?),
+            raft_request::Body::Vote(vote) => {
+                raft_reply::Body::Vote(self.handle_vote_request(from, vote, false).await?)
+            }
+            raft_request::Body::PreVote(vote) => {
+                raft_reply::Body::Vote(self.handle_vote_request(from, vote, true).await?)
+            }
+            raft_request::Body::Offer(offer) => {
+                raft_reply::Body::Snapshot(self.handle_snapshot_offer(from, offer).await?)
+            }
+            raft_request::Body::Snapshot(part) => {
+                raft_reply::Body::Snapshot(self.handle_snapshot_part(from, part).await?)
+            }
+            raft_request::Body::Transfer(transfer) => {
+                raft_reply::Body::Transfer(self.handle_leader_transfer(from, transfer).await?)
+            }
         };
-        self.peers.seal(from, pb::RaftReply { envelope: None, body: Some(body) })
+        self.peers.encode_enveloped(from, pb::RaftReply { envelope: None, body: Some(body) })
     }
 
     /// Logs once that other nodes take this node for a member, although its disk belongs to no cluster.
-    fn is_missed(&self, by: NodeId, turned: &Turned) {
-        let unfounded = matches!(turned, Turned::NotInitialized);
-        if unfounded && self.unfounded.fetch_add(1, Ordering::Relaxed) + 1 == UNFOUNDED_FRAMES {
-            tracing::error!(by = by.0, "{MISSED}");
+    fn log_if_disk_seems_wiped(&self, by: NodeId, rejection: &FrameRejection) {
+        let uninitialized = matches!(rejection, FrameRejection::NotInitialized);
+        if uninitialized
+            && self.frames_while_uninitialized.fetch_add(1, Ordering::Relaxed) + 1 == UNINITIALIZED_FRAMES_BEFORE_ERROR
+        {
+            tracing::error!(by = by.0, "{EMPTY_DISK_MESSAGE}");
         }
     }
 
-    async fn append(&self, from: NodeId, append: pb::RaftAppend) -> Result<pb::RaftAppendReply, Turned> {
-        let mut request = AppendEntriesRequest::<Types>::from_wire(append).map_err(unreadable)?;
-        self.speaks_for_itself(from, &request.vote)?;
-        self.discovery.leaders.handle(from, request.leader_commit.map(|last| last.index));
+    async fn handle_append(&self, from: NodeId, append: pb::RaftAppend) -> Result<pb::RaftAppendReply, FrameRejection> {
+        let mut request = AppendEntriesRequest::<Types>::from_wire(append).map_err(to_unreadable_rejection)?;
+        self.check_sender_vote(from, &request.vote)?;
+        self.discovery.leaders.record_leader_message(from, request.leader_commit.map(|last| last.index));
         for entry in &request.entries {
             if let EntryPayload::Membership(membership) = &entry.payload {
                 // Entries of earlier leaders were checked when they were proposed. A new leader reports no commit before the first one of its own
                 // term, which may need this very node: so this node must not wait for it.
                 let inherited = entry.log_id.leader_id != request.vote.leader_id;
                 let decided = inherited || request.leader_commit.is_some_and(|commit| commit >= entry.log_id);
-                let known = self.peers.seats(membership, decided) || self.installer.holds(entry.log_id).await?;
+                let known = self.peers.is_membership_allowed(membership, decided)
+                    || self.installer.contains_entry(entry.log_id).await?;
                 if !known {
-                    self.seated(from, membership, decided).await?;
+                    self.check_membership(from, membership, decided).await?;
                 }
             }
         }
         if mutation!(TruncationKeepsApplied) {
             request.leader_commit = request.leader_commit.max(request.entries.last().map(|entry| entry.log_id));
         }
-        self.rollback_check.memory.voted(from, ballot(&request.vote));
+        self.rollback_check.memory.record_vote(from, vote_to_ballot(&request.vote));
         let answer = self.installer.append(request).await?;
         let applied = self.discovery.log.last_applied().filter(|_| answer.is_conflict());
         Ok(pb::RaftAppendReply { applied: applied.map(|last| last.to_wire()), ..answer.to_wire() })
@@ -138,66 +151,90 @@ impl PeerHandler {
     /// Checks a membership before it is appended: it may name only nodes of the member list, and its voters must be those of the current epoch
     /// or the one before, unless a majority has already committed it. This node's member list may be outdated, so it asks the sender first.
     /// Entries that are already in this node's log were checked before: a new leader may send them again without knowing that they are committed.
-    async fn seated(&self, from: NodeId, membership: &Membership, decided: bool) -> Result<(), Turned> {
-        if let Err(failed) = self.discovery.ask(from).await {
+    async fn check_membership(
+        &self,
+        from: NodeId,
+        membership: &Membership,
+        decided: bool,
+    ) -> Result<(), FrameRejection> {
+        if let Err(failed) = self.discovery.sync_from_node(from).await {
             tracing::debug!(%failed, from = from.0, "a node that speaks of another membership does not say why");
         }
-        self.peers.seats(membership, decided).then_some(()).ok_or(Turned::StrangeMembership)
+        self.peers.is_membership_allowed(membership, decided).then_some(()).ok_or(FrameRejection::UnexpectedMembership)
     }
 
-    fn speaks_for_itself(&self, from: NodeId, vote: &Vote) -> Result<(), Turned> {
-        believable(from, vote, &self.own_vote()).then_some(()).ok_or(Turned::StrangeVote)
+    fn check_sender_vote(&self, from: NodeId, vote: &Vote) -> Result<(), FrameRejection> {
+        is_plausible_vote(from, vote, &self.own_vote()).then_some(()).ok_or(FrameRejection::ImplausibleVote)
     }
 
-    async fn vote(&self, from: NodeId, vote: pb::RaftVoteRequest, before: bool) -> Result<pb::RaftVoteReply, Turned> {
-        let request = VoteRequest::<Types>::from_wire(vote).map_err(unreadable)?;
-        self.speaks_for_itself(from, &request.vote)?;
-        let response = if before { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
-        Ok(response.map_err(stopped)?.to_wire())
+    async fn handle_vote_request(
+        &self,
+        from: NodeId,
+        vote: pb::RaftVoteRequest,
+        is_pre_vote: bool,
+    ) -> Result<pb::RaftVoteReply, FrameRejection> {
+        let request = VoteRequest::<Types>::from_wire(vote).map_err(to_unreadable_rejection)?;
+        self.check_sender_vote(from, &request.vote)?;
+        let response = if is_pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
+        Ok(response.map_err(to_stopped_rejection)?.to_wire())
     }
 
-    async fn offer(&self, from: NodeId, offer: pb::SnapshotOffer) -> Result<pb::SnapshotReply, Turned> {
-        let vote: Vote = need(offer.vote).map_err(unreadable)?;
-        if !self.follows(from, &vote)? {
-            return Ok(self.outvoted());
+    async fn handle_snapshot_offer(
+        &self,
+        from: NodeId,
+        offer: pb::SnapshotOffer,
+    ) -> Result<pb::SnapshotReply, FrameRejection> {
+        let vote: Vote = decode_required(offer.vote).map_err(to_unreadable_rejection)?;
+        if !self.follows_leader(from, &vote)? {
+            return Ok(self.newer_vote_reply());
         }
-        let (last, lineage) = (last_of(&offer)?, self.peers.lineage());
-        if self.installer.has(vote, last).await? {
+        let (last, lineage) = (offered_last_log_id(&offer)?, self.peers.lineage());
+        if self.installer.is_snapshot_already_durable(vote, last).await? {
             return Ok(pb::SnapshotReply { vote: Some(vote.to_wire()), held: true, ..Default::default() });
         }
-        let (next, digest) = self.snapshot_receiver.offer(offer, lineage).await?;
+        let (next, digest) = self.snapshot_receiver.handle_offer(offer, lineage).await?;
         let digest = Bytes::copy_from_slice(&digest.0);
         Ok(pb::SnapshotReply { vote: Some(vote.to_wire()), next, digest, held: false })
     }
 
     /// True if this node follows that leader, false if a newer one has overtaken it. A leader that this node does not know yet must send a
     /// heartbeat first: a vote that no election has produced must not outlast its sender here.
-    fn follows(&self, from: NodeId, vote: &Vote) -> Result<bool, Turned> {
-        self.speaks_for_itself(from, vote)?;
+    fn follows_leader(&self, from: NodeId, vote: &Vote) -> Result<bool, FrameRejection> {
+        self.check_sender_vote(from, vote)?;
         let own = self.own_vote();
-        if *vote > own { Err(Turned::NotYet) } else { Ok(*vote == own) }
+        if *vote > own { Err(FrameRejection::BusyWithSnapshot) } else { Ok(*vote == own) }
     }
 
     /// Takes one part of a snapshot. Verification and installation continue after the deadline of the call, because they may take longer. The
     /// leader learns at its next offer that they have succeeded.
-    async fn snapshot(self: &Arc<Self>, from: NodeId, part: pb::SnapshotPart) -> Result<pb::SnapshotReply, Turned> {
-        let vote: Vote = need(part.vote).map_err(unreadable)?;
-        if !self.follows(from, &vote)? {
-            return Ok(self.outvoted());
+    async fn handle_snapshot_part(
+        self: &Arc<Self>,
+        from: NodeId,
+        part: pb::SnapshotPart,
+    ) -> Result<pb::SnapshotReply, FrameRejection> {
+        let vote: Vote = decode_required(part.vote).map_err(to_unreadable_rejection)?;
+        if !self.follows_leader(from, &vote)? {
+            return Ok(self.newer_vote_reply());
         }
         let handler = self.clone();
-        runtime::spawn(async move { handler.take_part(vote, part).await }).await.map_err(|_| Turned::Stopped)?
+        runtime::spawn(async move { handler.receive_part_and_install(vote, part).await })
+            .await
+            .map_err(|_| FrameRejection::Stopped)?
     }
 
-    async fn take_part(&self, vote: Vote, part: pb::SnapshotPart) -> Result<pb::SnapshotReply, Turned> {
-        let vote = match self.snapshot_receiver.take(part, self.peers.lineage()).await? {
-            Taken::More(next, digest) => {
+    async fn receive_part_and_install(
+        &self,
+        vote: Vote,
+        part: pb::SnapshotPart,
+    ) -> Result<pb::SnapshotReply, FrameRejection> {
+        let vote = match self.snapshot_receiver.receive_part(part, self.peers.lineage()).await? {
+            ReceiveOutcome::NeedsMore(next, digest) => {
                 let digest = Bytes::copy_from_slice(&digest.0);
                 return Ok(pb::SnapshotReply { vote: Some(vote.to_wire()), next, digest, held: false });
             }
-            Taken::Whole { vote, .. } if vote < self.own_vote() => self.own_vote(),
-            Taken::Whole { vote, meta, image } => {
-                proper(&vote, &meta)?;
+            ReceiveOutcome::Complete { vote, .. } if vote < self.own_vote() => self.own_vote(),
+            ReceiveOutcome::Complete { vote, meta, image } => {
+                check_snapshot_term(&vote, &meta)?;
                 let snapshot = Snapshot { meta, snapshot: image };
                 self.installer.install(vote, snapshot).await?
             }
@@ -206,7 +243,7 @@ impl PeerHandler {
     }
 
     /// The answer to a leader that was overtaken: it names the newer vote.
-    fn outvoted(&self) -> pb::SnapshotReply {
+    fn newer_vote_reply(&self) -> pb::SnapshotReply {
         pb::SnapshotReply { vote: Some(self.own_vote().to_wire()), ..Default::default() }
     }
 
@@ -215,92 +252,96 @@ impl PeerHandler {
         self.raft.server_metrics().borrow_watched().vote
     }
 
-    async fn transfer(&self, from: NodeId, transfer: pb::RaftTransfer) -> Result<pb::RaftTransferReply, Turned> {
-        let request = TransferLeaderRequest::<Types>::from_wire(transfer).map_err(unreadable)?;
-        self.speaks_for_itself(from, request.from_leader())?;
-        let accepted = self.raft.handle_transfer_leader(request).await.map_err(stopped)?.is_ok();
+    async fn handle_leader_transfer(
+        &self,
+        from: NodeId,
+        transfer: pb::RaftTransfer,
+    ) -> Result<pb::RaftTransferReply, FrameRejection> {
+        let request = TransferLeaderRequest::<Types>::from_wire(transfer).map_err(to_unreadable_rejection)?;
+        self.check_sender_vote(from, request.from_leader())?;
+        let accepted = self.raft.handle_transfer_leader(request).await.map_err(to_stopped_rejection)?.is_ok();
         Ok(pb::RaftTransferReply { accepted })
     }
 
-    async fn propose(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, Turned> {
-        let (from, request) = self.peers.open::<pb::ProposeRequest>(from, body)?;
+    async fn handle_proposal(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
+        let (from, request) = self.peers.decode_enveloped::<pb::ProposeRequest>(from, body)?;
         if request.batch.len() > BATCH_BYTES_MAX {
-            return Err(Turned::Unreadable);
+            return Err(FrameRejection::Unreadable);
         }
-        let signed = SignedBatch::from_bytes(&request.batch).map_err(|_| Turned::Unreadable)?;
-        if !self.peers.admits(&signed) {
-            return Err(Turned::Unsigned);
+        let signed = SignedBatch::from_bytes(&request.batch).map_err(|_| FrameRejection::Unreadable)?;
+        if !self.peers.is_batch_admissible(&signed) {
+            return Err(FrameRejection::Unsigned);
         }
         let limit = Duration::from_millis(PROPOSAL_MS_MAX);
-        let (verdict, leader) = match write_local(&self.raft, request.batch, limit).await {
-            Written::Applied => (propose_reply::Verdict::Applied, None),
-            Written::NotLeader(leader) => (propose_reply::Verdict::NotLeader, leader),
-            Written::Unknown => (propose_reply::Verdict::Unknown, None),
+        let (verdict, leader) = match write_to_local_raft(&self.raft, request.batch, limit).await {
+            WriteOutcome::Applied => (propose_reply::Verdict::Applied, None),
+            WriteOutcome::NotLeader(leader) => (propose_reply::Verdict::NotLeader, leader),
+            WriteOutcome::Unknown => (propose_reply::Verdict::Unknown, None),
         };
         let leader = leader.map_or(0, |node| node.0);
-        self.peers.seal(from, pb::ProposeReply { envelope: None, verdict: verdict.into(), leader })
+        self.peers.encode_enveloped(from, pb::ProposeReply { envelope: None, verdict: verdict.into(), leader })
     }
 
-    async fn compare(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, Turned> {
-        let (from, request) = self.peers.open::<pb::CompareRequest>(from, body)?;
-        self.peers.seal(from, self.corruption_checker.testify(request.index).await)
+    async fn handle_compare(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
+        let (from, request) = self.peers.decode_enveloped::<pb::CompareRequest>(from, body)?;
+        self.peers.encode_enveloped(from, self.corruption_checker.handle_compare_request(request.index).await)
     }
 
-    fn connectivity(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, Turned> {
-        let (from, _) = self.peers.open::<pb::ConnectivityRequest>(from, body)?;
-        self.peers.seal(from, self.connectivity.answer(from))
+    fn handle_connectivity(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
+        let (from, _) = self.peers.decode_enveloped::<pb::ConnectivityRequest>(from, body)?;
+        self.peers.encode_enveloped(from, self.connectivity.handle_ping(from))
     }
 
-    async fn rollback_check(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, Turned> {
-        let (from, request) = self.peers.open::<pb::RecallRequest>(from, body)?;
-        let reply = self.rollback_check.handle(from, request.body.ok_or(Turned::Unreadable)?).await?;
-        self.peers.seal(from, reply)
+    async fn handle_rollback_check(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
+        let (from, request) = self.peers.decode_enveloped::<pb::RecallRequest>(from, body)?;
+        let reply = self.rollback_check.handle(from, request.body.ok_or(FrameRejection::Unreadable)?).await?;
+        self.peers.encode_enveloped(from, reply)
     }
 
-    async fn read_index(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, Turned> {
-        let (from, request) = self.peers.open::<pb::BarrierRequest>(from, body)?;
+    async fn handle_read_index(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
+        let (from, request) = self.peers.decode_enveloped::<pb::BarrierRequest>(from, body)?;
         if let Some(leads) = request.leads {
-            return self.confirm(from, leads);
+            return self.confirm_leadership(from, leads);
         }
         let leader = self.read_index.leader();
         let (verdict, index) = if leader != Some(self.peers.node()) {
             (barrier_reply::Verdict::NotLeader, 0)
         } else {
-            match self.read_index.join().await {
+            match self.read_index.join_round().await {
                 Ok(confirmed) => (barrier_reply::Verdict::Confirmed, confirmed.index),
                 Err(_) => (barrier_reply::Verdict::NoQuorum, 0),
             }
         };
         let leader = leader.map_or(0, |node| node.0);
-        self.peers.seal(from, pb::BarrierReply { envelope: None, verdict: verdict.into(), index, leader })
+        self.peers.encode_enveloped(from, pb::BarrierReply { envelope: None, verdict: verdict.into(), index, leader })
     }
 
     /// Tells a leader whether this node still follows it, that is, has not voted for a newer one.
-    fn confirm(&self, from: NodeId, leads: pb::RaftVote) -> Result<Bytes, Turned> {
-        let vote = Vote::from_wire(leads).map_err(unreadable)?;
-        self.speaks_for_itself(from, &vote)?;
-        let follows = self.read_index.follows(&vote);
+    fn confirm_leadership(&self, from: NodeId, leads: pb::RaftVote) -> Result<Bytes, FrameRejection> {
+        let vote = Vote::from_wire(leads).map_err(to_unreadable_rejection)?;
+        self.check_sender_vote(from, &vote)?;
+        let follows = self.read_index.follows_leader(&vote);
         let verdict = if follows { barrier_reply::Verdict::Follows } else { barrier_reply::Verdict::NotLeader };
-        self.peers.seal(from, pb::BarrierReply { verdict: verdict.into(), ..Default::default() })
+        self.peers.encode_enveloped(from, pb::BarrierReply { verdict: verdict.into(), ..Default::default() })
     }
 }
 
 /// A node may lead or stand for election only in its own name, and only in a term that honest elections can reach: after the highest
 /// possible term, there could be no further election.
-fn believable(from: NodeId, theirs: &Vote, own: &Vote) -> bool {
+fn is_plausible_vote(from: NodeId, theirs: &Vote, own: &Vote) -> bool {
     let near = theirs.leader_id.term <= own.leader_id.term.saturating_add(TERMS_AHEAD_MAX);
     theirs.leader_id.node_id == from.0 && near
 }
 
 /// A snapshot must not end in a later term than its leader's. Its members were compared with its member list when it was verified.
-fn proper(vote: &Vote, meta: &SnapshotMeta) -> Result<(), Turned> {
+fn check_snapshot_term(vote: &Vote, meta: &SnapshotMeta) -> Result<(), FrameRejection> {
     let later = meta.last_log_id.is_none_or(|last| last.leader_id > vote.leader_id);
-    if later { Err(Turned::StrangeVote) } else { Ok(()) }
+    if later { Err(FrameRejection::ImplausibleVote) } else { Ok(()) }
 }
 
 /// The result of handing a batch to this node's Raft.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Written {
+pub(crate) enum WriteOutcome {
     /// The batch is in the log, and applied on this node.
     Applied,
     /// The batch is not in the log: this node does not lead.
@@ -310,28 +351,30 @@ pub(crate) enum Written {
 }
 
 /// Hands a batch to this node's Raft. The limit is necessary because openraft may never answer after it has lost its lease.
-pub(crate) async fn write_local(raft: &Raft, batch: Bytes, limit: Duration) -> Written {
+pub(crate) async fn write_to_local_raft(raft: &Raft, batch: Bytes, limit: Duration) -> WriteOutcome {
     match runtime::timeout(limit, raft.client_write(Proposal(batch))).await {
-        Ok(done) => written(done.map(drop)),
-        Err(_) => Written::Unknown,
+        Ok(done) => to_write_outcome(done.map(drop)),
+        Err(_) => WriteOutcome::Unknown,
     }
 }
 
 /// Only a refusal before the append is certain. An entry that was discarded later may be in the logs of other nodes.
-fn written(done: Result<(), RaftError<Types, ClientWriteError<Types>>>) -> Written {
-    match done {
-        Ok(()) => Written::Applied,
-        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => Written::NotLeader(to.leader_id.map(NodeId)),
-        Err(RaftError::APIError(_) | RaftError::Fatal(_)) => Written::Unknown,
+fn to_write_outcome(result: Result<(), RaftError<Types, ClientWriteError<Types>>>) -> WriteOutcome {
+    match result {
+        Ok(()) => WriteOutcome::Applied,
+        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
+            WriteOutcome::NotLeader(to.leader_id.map(NodeId))
+        }
+        Err(RaftError::APIError(_) | RaftError::Fatal(_)) => WriteOutcome::Unknown,
     }
 }
 
-fn unreadable(_: Unreadable) -> Turned {
-    Turned::Unreadable
+fn to_unreadable_rejection(_: InvalidMessage) -> FrameRejection {
+    FrameRejection::Unreadable
 }
 
-fn stopped<E>(_: E) -> Turned {
-    Turned::Stopped
+fn to_stopped_rejection<E>(_: E) -> FrameRejection {
+    FrameRejection::Stopped
 }
 
 #[cfg(test)]
@@ -341,24 +384,24 @@ mod tests {
     use openraft::errors::ForwardToLeader;
 
     #[test]
-    fn a_node_speaks_in_its_own_name_and_in_a_term_that_elections_reach() {
+    fn vote_must_name_its_sender_and_have_a_reachable_term() {
         let own = Vote::new_committed(7, 1);
-        let believed = |vote: Vote| believable(NodeId(2), &vote, &own);
-        assert!(believed(Vote::new_committed(8, 2)) && believed(Vote::new(7 + TERMS_AHEAD_MAX, 2)));
-        assert!(believed(Vote::new(3, 2)), "Raft itself refuses an older vote");
+        let is_plausible = |vote: Vote| is_plausible_vote(NodeId(2), &vote, &own);
+        assert!(is_plausible(Vote::new_committed(8, 2)) && is_plausible(Vote::new(7 + TERMS_AHEAD_MAX, 2)));
+        assert!(is_plausible(Vote::new(3, 2)), "Raft itself refuses an older vote");
         assert!(
-            !believed(Vote::new_committed(8, 3)) && !believed(Vote::new_committed(7, 1)),
+            !is_plausible(Vote::new_committed(8, 3)) && !is_plausible(Vote::new_committed(7, 1)),
             "the vote names another node"
         );
-        assert!(!believed(Vote::new(8 + TERMS_AHEAD_MAX, 2)) && !believed(Vote::new(u64::MAX, 2)));
+        assert!(!is_plausible(Vote::new(8 + TERMS_AHEAD_MAX, 2)) && !is_plausible(Vote::new(u64::MAX, 2)));
     }
 
     #[test]
-    fn an_entry_that_was_discarded_may_still_happen() {
+    fn discarded_entry_has_an_unknown_outcome() {
         let to = || ForwardToLeader::<Types>::new(2, EmptyNode {});
-        let failed = |error| written(Err(RaftError::APIError(error)));
-        assert_eq!(failed(ClientWriteError::ForwardToLeader(to())), Written::NotLeader(Some(NodeId(2))));
-        assert_eq!(failed(ClientWriteError::LogEntryDiscarded(to())), Written::Unknown);
-        assert_eq!(written(Ok(())), Written::Applied);
+        let failed = |error| to_write_outcome(Err(RaftError::APIError(error)));
+        assert_eq!(failed(ClientWriteError::ForwardToLeader(to())), WriteOutcome::NotLeader(Some(NodeId(2))));
+        assert_eq!(failed(ClientWriteError::LogEntryDiscarded(to())), WriteOutcome::Unknown);
+        assert_eq!(to_write_outcome(Ok(())), WriteOutcome::Applied);
     }
 }

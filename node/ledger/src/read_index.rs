@@ -7,10 +7,10 @@
 //! ReadIndex follows, which sends heartbeats to all nodes.
 
 use crate::peers::Peers;
-use crate::raft::log::Log;
+use crate::raft::log::RaftLog;
 use crate::raft::store::SharedState;
-use crate::raft::wire::Wire;
-use crate::raft::{Raft, Types, Vote, unless_replaced};
+use crate::raft::wire::WireFormat;
+use crate::raft::{Raft, Types, Vote, run_unless_leader_changes};
 use claviger_core::buggify;
 use claviger_core::name::NodeId;
 use claviger_env::clock::Clock;
@@ -31,69 +31,69 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
 /// Longest wait for the voters' confirmations before Raft's own ReadIndex is used.
-const FOLLOWS_WAIT: Duration = Duration::from_millis(30);
+const CONFIRMATION_WAIT: Duration = Duration::from_millis(30);
 /// The next round may begin when a round has lasted this long. Otherwise a request in a far region would wait for two round trips.
 const OVERLAP_AFTER: Duration = Duration::from_millis(20);
 /// Number of rounds before another voter is asked first. A voter that was just asked answers faster and at less cost than an idle one.
-const ROUNDS_WITH_ONE: usize = 256;
+const ROUNDS_PER_FIRST_VOTER: usize = 256;
 /// Number of rounds in which all voters are asked, after a round in which too few voters confirmed.
-const WIDE_ROUNDS: usize = 256;
+const ASK_ALL_ROUNDS: usize = 256;
 /// How often a round lets other tasks join it, at most. Later requests go into the next round.
 const GATHERS_MAX: usize = 4;
 /// Longest time that a round waits for more requests.
-const MORE_WAIT: Duration = Duration::from_millis(1);
+const BATCHING_WAIT: Duration = Duration::from_millis(1);
 /// A round waits while it has fewer requests than the previous round had, divided by this.
-const FEW: usize = 4;
+const BATCHING_DIVISOR: usize = 4;
 /// A round waits only if the previous one ended less than this ago. After a longer pause, more requests are unlikely.
-const JUST_NOW: Duration = Duration::from_millis(5);
+const RECENT_ROUND_WINDOW: Duration = Duration::from_millis(5);
 
 /// A leader has confirmed, after the round began, that it still leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Confirmed {
+pub(crate) struct ConfirmedRound {
     /// A node that has applied this log index shows no older state than that at the start of the round.
     pub index: u64,
-    /// By `Clock::awake_and_asleep`.
+    /// By `Clock::boottime`.
     pub started_at: Duration,
 }
 
 #[derive(Default)]
-struct Round {
+struct FinishedRound {
     /// Number of requests in the round.
     waiting: usize,
-    /// By `Clock::awake_and_asleep`.
+    /// By `Clock::boottime`.
     ended: Duration,
 }
 
 /// Reports leader changes since a failed round began.
-pub(crate) type News = WatchReceiverOf<Types, RaftServerMetrics<Types>>;
+pub(crate) type LeaderChanges = WatchReceiverOf<Types, RaftServerMetrics<Types>>;
 
-type Waiter = oneshot::Sender<Result<Confirmed, News>>;
+type RoundWaiter = oneshot::Sender<Result<ConfirmedRound, LeaderChanges>>;
 
 pub(crate) struct ReadIndex {
     peers: Arc<Peers>,
     raft: Raft,
-    log: Log,
+    log: RaftLog,
     shared_state: Arc<SharedState>,
     clock: Arc<dyn Clock>,
     round_limit: Duration,
-    forming: Mutex<Vec<Waiter>>,
-    bell: Notify,
+    forming: Mutex<Vec<RoundWaiter>>,
+    round_notify: Notify,
     /// `round_notify` also fires when this many requests are in the forming round. 0 if no round waits for more.
     wanted: AtomicUsize,
     /// Start of the last confirmed round that this node has caught up with.
     caught_up: Mutex<Option<Duration>>,
     /// Remaining rounds in which all voters are asked, because too few have confirmed recently.
-    wide: AtomicUsize,
+    ask_all_rounds_left: AtomicUsize,
     /// Number of rounds so far. It selects the voter that is asked first, so that all voters share the load.
     rounds: AtomicUsize,
     /// Whether the last round failed.
-    failed: AtomicBool,
+    last_round_failed: AtomicBool,
 }
 
 impl ReadIndex {
     /// `round_limit`: longest duration of a round before its requests fail.
     pub fn new(
-        (peers, raft, log, shared_state): (Arc<Peers>, Raft, Log, Arc<SharedState>),
+        (peers, raft, log, shared_state): (Arc<Peers>, Raft, RaftLog, Arc<SharedState>),
         clock: Arc<dyn Clock>,
         round_limit: Duration,
     ) -> ReadIndex {
@@ -105,12 +105,12 @@ impl ReadIndex {
             clock,
             round_limit,
             forming: Mutex::default(),
-            bell: Notify::new(),
+            round_notify: Notify::new(),
             wanted: AtomicUsize::new(0),
             caught_up: Mutex::default(),
-            wide: AtomicUsize::new(0),
+            ask_all_rounds_left: AtomicUsize::new(0),
             rounds: AtomicUsize::new(0),
-            failed: AtomicBool::new(false),
+            last_round_failed: AtomicBool::new(false),
         }
     }
 
@@ -120,21 +120,21 @@ impl ReadIndex {
     }
 
     pub fn lacks_leader(&self) -> bool {
-        self.failed.load(Ordering::Relaxed)
+        self.last_round_failed.load(Ordering::Relaxed)
     }
 
     /// Call this once the node has applied everything up to the index of a confirmed round.
-    pub fn catch_up(&self, confirmed: &Confirmed) {
+    pub fn mark_caught_up(&self, confirmed: &ConfirmedRound) {
         let mut caught_up = self.caught_up.lock();
         *caught_up = (*caught_up).max(Some(confirmed.started_at));
     }
 
-    pub fn caught_up(&self) -> Option<Duration> {
+    pub fn caught_up_round_start(&self) -> Option<Duration> {
         *self.caught_up.lock()
     }
 
     /// Joins the forming round and waits for it. If the round fails, returns a receiver that reports the next leader change.
-    pub async fn join(&self) -> Result<Confirmed, News> {
+    pub async fn join_round(&self) -> Result<ConfirmedRound, LeaderChanges> {
         let (tx, rx) = oneshot::channel();
         let waiting = {
             let mut forming = self.forming.lock();
@@ -142,20 +142,20 @@ impl ReadIndex {
             forming.len()
         };
         if waiting == 1 || waiting == self.wanted.load(Ordering::Relaxed) {
-            self.bell.notify_one();
+            self.round_notify.notify_one();
         }
-        rx.await.unwrap_or_else(|_| Err(self.news()))
+        rx.await.unwrap_or_else(|_| Err(self.subscribe_leader_changes()))
     }
 
     /// Returns a receiver that reports only changes from now on.
-    fn news(&self) -> News {
-        let mut news = self.raft.server_metrics();
-        drop(news.borrow_and_update());
-        news
+    fn subscribe_leader_changes(&self) -> LeaderChanges {
+        let mut leader_changes = self.raft.server_metrics();
+        drop(leader_changes.borrow_and_update());
+        leader_changes
     }
 
     /// Yields as long as the round grows, so that tasks that are about to ask get into this round.
-    async fn gather(&self) {
+    async fn yield_while_round_grows(&self) {
         let mut waiting = 0;
         for _ in 0..GATHERS_MAX {
             let now = self.forming.lock().len();
@@ -169,66 +169,67 @@ impl ReadIndex {
 
     /// Waits for more requests if the previous round has just ended: most of its callers ask again at once, and a round costs the same
     /// for one request as for all of them.
-    async fn wait_for_more(&self, before: &Round) {
-        let wanted = before.waiting / FEW;
-        if self.forming.lock().len() >= wanted || self.since(before.ended) > JUST_NOW {
+    async fn wait_for_more_requests(&self, previous: &FinishedRound) {
+        let wanted = previous.waiting / BATCHING_DIVISOR;
+        if self.forming.lock().len() >= wanted || self.elapsed_since(previous.ended) > RECENT_ROUND_WINDOW {
             return;
         }
         self.wanted.store(wanted, Ordering::Relaxed);
         let enough = async {
             while self.forming.lock().len() < wanted {
-                self.bell.notified().await;
+                self.round_notify.notified().await;
             }
         };
         // Requests that come later go into the next round.
-        let _ = runtime::timeout(MORE_WAIT, enough).await;
+        let _ = runtime::timeout(BATCHING_WAIT, enough).await;
         self.wanted.store(0, Ordering::Relaxed);
     }
 
-    fn since(&self, at: Duration) -> Duration {
-        self.clock.awake_and_asleep().saturating_sub(at)
+    fn elapsed_since(&self, at: Duration) -> Duration {
+        self.clock.boottime().saturating_sub(at)
     }
 
     pub async fn run(self: Arc<Self>) {
-        let mut before = Round::default();
+        let mut previous = FinishedRound::default();
         loop {
-            self.bell.notified().await;
-            self.gather().await;
+            self.round_notify.notified().await;
+            self.yield_while_round_grows().await;
             if self.forming.lock().is_empty() {
                 continue;
             }
-            self.wait_for_more(&before).await;
+            self.wait_for_more_requests(&previous).await;
             // Requests from here on go into the next round.
             let waiting = std::mem::take(&mut *self.forming.lock());
             let count = waiting.len();
-            let mut round = Box::pin(self.clone().answer_all(waiting));
+            let mut round = Box::pin(self.clone().run_round_and_notify(waiting));
             if runtime::timeout(OVERLAP_AFTER, &mut round).await.is_err() {
                 drop(runtime::spawn(round));
             }
-            before = Round { waiting: count, ended: self.clock.awake_and_asleep() };
+            previous = FinishedRound { waiting: count, ended: self.clock.boottime() };
         }
     }
 
     /// Runs one round, and gives its result to the requests in it.
-    async fn answer_all(self: Arc<Self>, waiting: Vec<Waiter>) {
-        let (news, started_at) = (self.news(), self.clock.awake_and_asleep());
-        let index = runtime::timeout(self.round_limit, self.round()).await.ok().flatten();
-        self.failed.store(index.is_none(), Ordering::Relaxed);
+    async fn run_round_and_notify(self: Arc<Self>, waiting: Vec<RoundWaiter>) {
+        let (leader_changes, started_at) = (self.subscribe_leader_changes(), self.clock.boottime());
+        let index = runtime::timeout(self.round_limit, self.fetch_read_index()).await.ok().flatten();
+        self.last_round_failed.store(index.is_none(), Ordering::Relaxed);
         for waiter in waiting {
             // Fails if the caller gave up meanwhile, which does not matter.
-            let _ = waiter.send(index.map(|index| Confirmed { index, started_at }).ok_or_else(|| news.clone()));
+            let _ = waiter
+                .send(index.map(|index| ConfirmedRound { index, started_at }).ok_or_else(|| leader_changes.clone()));
         }
     }
 
-    async fn round(&self) -> Option<u64> {
+    async fn fetch_read_index(&self) -> Option<u64> {
         if buggify!("a barrier round fails") {
             return None;
         }
         let leader = self.leader()?;
         if leader != self.peers.node() {
-            return unless_replaced(&self.raft, leader, self.ask(leader)).await.flatten();
+            return run_unless_leader_changes(&self.raft, leader, self.request_from_leader(leader)).await.flatten();
         }
-        if let Some(index) = self.followed().await {
+        if let Some(index) = self.read_index_confirmed_by_voters().await {
             return Some(index);
         }
         let (read, _) = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
@@ -237,34 +238,35 @@ impl ReadIndex {
 
     /// The log index that a reader must have applied, if this node leads and a majority, itself included, has not voted for a newer
     /// leader since this call. `None` also if that cannot be determined this cheaply.
-    async fn followed(&self) -> Option<u64> {
+    async fn read_index_confirmed_by_voters(&self) -> Option<u64> {
         if buggify!("followers are not asked one by one") {
             return None;
         }
-        let vote = self.leading()?;
-        let read = self.known_to_others(&vote)?;
+        let vote = self.own_leader_vote()?;
+        let read = self.highest_visible_index(&vote)?;
         let (me, sets) = (self.peers.node(), self.voter_sets());
         let followed = match &sets[..] {
             [voters] if voters.contains(&me) => {
                 let others = voters.iter().copied().filter(|voter| *voter != me).collect();
-                self.are_enough(others, voters.len() / 2, vote).await
+                self.do_enough_voters_follow(others, voters.len() / 2, vote).await
             }
-            _ => self.is_followed_by_each(&sets, vote).await,
+            _ => self.is_followed_by_majority_of_each_set(&sets, vote).await,
         };
-        (followed && self.leading() == Some(vote)).then_some(read)
+        (followed && self.own_leader_vote() == Some(vote)).then_some(read)
     }
 
     /// True if `needed` of these voters follow this leader. Asks only that many, unless too few have confirmed recently.
-    async fn are_enough(&self, mut voters: Vec<NodeId>, needed: usize, vote: Vote) -> bool {
-        let (wide, rounds) = (self.wide.load(Ordering::Relaxed), self.rounds.fetch_add(1, Ordering::Relaxed));
-        if wide == 0 && !voters.is_empty() {
-            let first = (rounds / ROUNDS_WITH_ONE) % voters.len();
+    async fn do_enough_voters_follow(&self, mut voters: Vec<NodeId>, needed: usize, vote: Vote) -> bool {
+        let (ask_all_rounds_left, rounds) =
+            (self.ask_all_rounds_left.load(Ordering::Relaxed), self.rounds.fetch_add(1, Ordering::Relaxed));
+        if ask_all_rounds_left == 0 && !voters.is_empty() {
+            let first = (rounds / ROUNDS_PER_FIRST_VOTER) % voters.len();
             voters.rotate_left(first);
             voters.truncate(needed);
         }
-        self.wide.store(wide.saturating_sub(1), Ordering::Relaxed);
+        self.ask_all_rounds_left.store(ask_all_rounds_left.saturating_sub(1), Ordering::Relaxed);
         let mut asked: FuturesUnordered<_> =
-            voters.iter().map(|node| self.is_followed_by(*node, vote, FOLLOWS_WAIT)).collect();
+            voters.iter().map(|node| self.is_followed_by(*node, vote, CONFIRMATION_WAIT)).collect();
         let mut follow = 0;
         while follow < needed {
             match asked.next().await {
@@ -273,13 +275,13 @@ impl ReadIndex {
             }
         }
         if follow < needed {
-            self.wide.store(WIDE_ROUNDS, Ordering::Relaxed);
+            self.ask_all_rounds_left.store(ASK_ALL_ROUNDS, Ordering::Relaxed);
         }
         follow >= needed
     }
 
     /// True if a majority of each set follows this leader. For a change of voters, in which one set may be far away.
-    async fn is_followed_by_each(&self, sets: &[BTreeSet<NodeId>], vote: Vote) -> bool {
+    async fn is_followed_by_majority_of_each_set(&self, sets: &[BTreeSet<NodeId>], vote: Vote) -> bool {
         let mut following = BTreeSet::from([self.peers.node()]);
         let others: BTreeSet<NodeId> =
             sets.iter().flatten().copied().filter(|node| !following.contains(node)).collect();
@@ -297,19 +299,20 @@ impl ReadIndex {
     ///
     /// Other nodes show only commits that this leader told them, and it notes each commit before it tells it. After a restart it does not
     /// continue to lead (`enable_leader_restore`), because it would no longer know what it told before.
-    fn known_to_others(&self, vote: &Vote) -> Option<u64> {
-        let told = self.shared_state.told.last().filter(|told| *told.committed_leader_id() == vote.leader_id)?;
-        let shown = self.shared_state.view.read().revision().index;
-        Some(shown.max(told.index()))
+    fn highest_visible_index(&self, vote: &Vote) -> Option<u64> {
+        let announced =
+            self.shared_state.announced_commit.latest().filter(|told| *told.committed_leader_id() == vote.leader_id)?;
+        let shown = self.shared_state.view.read().applied_position().index;
+        Some(shown.max(announced.index()))
     }
 
     /// This node's vote, if the node leads by it.
-    fn leading(&self) -> Option<Vote> {
+    fn own_leader_vote(&self) -> Option<Vote> {
         self.log.vote().filter(|vote| vote.committed && vote.leader_id.node_id == self.peers.node().0)
     }
 
     /// True if this node's stored vote is still for `leader`. Then no newer leader has its vote: a vote is stored before it is sent.
-    pub fn follows(&self, leader: &Vote) -> bool {
+    pub fn follows_leader(&self, leader: &Vote) -> bool {
         leader.committed && self.log.vote() == Some(*leader)
     }
 
@@ -330,7 +333,7 @@ impl ReadIndex {
         reply.is_ok_and(|reply| reply.verdict() == barrier_reply::Verdict::Follows)
     }
 
-    async fn ask(&self, leader: NodeId) -> Option<u64> {
+    async fn request_from_leader(&self, leader: NodeId) -> Option<u64> {
         let request = pb::BarrierRequest::default();
         let reply: pb::BarrierReply = self.peers.call(leader, request, self.round_limit).await.ok()?;
         (reply.verdict() == barrier_reply::Verdict::Confirmed).then_some(reply.index)

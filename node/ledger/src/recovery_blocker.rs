@@ -3,14 +3,14 @@
 //! recovery.
 
 use crate::discovery::{ANSWER_WAIT, Discovery};
-use crate::leaders::LEADER_SILENCE;
-use crate::raft::snapshot::id_of;
+use crate::leader_tracker::LEADER_SILENCE;
+use crate::raft::snapshot::log_id_from_header_form;
 use claviger_core::config_chain::ConfigChain;
-use claviger_core::custody::recovery_grant::{Ground, RecoveryGrant};
-use claviger_core::member_list::{MemberList, Role};
+use claviger_core::custody::mandate::{Mandate, RecoverySource};
+use claviger_core::member_list::{MemberList, MemberRole};
 use claviger_core::name::{Lineage, NodeId, VerifyingKey};
-use claviger_core::snapshot::LogPlace;
-use claviger_env::network::{CallFailed, FrameKind, PeerCertificate, PortState};
+use claviger_core::snapshot::SnapshotLogId;
+use claviger_env::network::{FrameKind, PeerCallFailed, PeerCertificate, PortState};
 use claviger_proto::peer::v1 as pb;
 use futures_util::future::{join, join_all};
 use std::collections::BTreeSet;
@@ -20,30 +20,30 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryBlocker {
     /// Most voters of its member list answer.
-    Voters,
+    MajorityReachable,
     /// That node answers, and this one does not vote: it was restored from a snapshot, or was still joining. The other node votes, or has
     /// joined since. It still has its disk, with no less data than this one.
-    Survivor(NodeId),
+    BetterSurvivor(NodeId),
     /// This node has a mandate, but that voter, which was absent when the mandate was signed, is back. It may have
     /// found other voters that this node cannot reach.
-    Back(NodeId),
+    VoterReturned(NodeId),
     /// That node has log entries that this node lacks. They would be lost.
-    Longer(NodeId),
+    LongerLog(NodeId),
     /// That node has a mandate for the generation that this node would begin, or for a later one.
-    Granted(NodeId),
+    OtherMandate(NodeId),
     /// That node reports a later generation.
-    Later(NodeId),
+    LaterGeneration(NodeId),
     /// That node would stay in the cluster, but does not answer.
-    Silent(NodeId),
+    StayingNodeSilent(NodeId),
     /// That member answers, but the request does not list it among the nodes that stay.
-    Unnamed(NodeId),
+    UnlistedMember(NodeId),
     /// That node leads, has recently heard a leader that this node cannot ask, or has just started and would not know.
-    Led(NodeId),
+    LeaderAlive(NodeId),
     /// That node would stay in the cluster, and knows configs of the chain that this node lacks.
-    Ahead(NodeId),
+    LongerChain(NodeId),
     /// Something speaks TLS at the address of that member, but cannot be asked. It may be the member, with another authority or an
     /// expired certificate on either side.
-    Unasked(NodeId),
+    UnverifiedTlsListener(NodeId),
 }
 
 /// What was found at the address of a member.
@@ -51,27 +51,27 @@ pub enum RecoveryBlocker {
 pub struct MemberAnswer {
     pub node: NodeId,
     pub address: String,
-    pub found: MemberFound,
+    pub found: MemberProbeResult,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberFound {
+pub enum MemberProbeResult {
     /// This node of the cluster answers.
     Node(NodeId),
     /// A node answers that is empty, or of another cluster.
-    Stranger,
+    ForeignNode,
     NoAnswer(PortState),
 }
 
 /// A node's answer about the state of the cluster.
 #[derive(Clone, PartialEq, Eq)]
-struct Said {
+struct ClusterStateReport {
     from: PeerCertificate,
     generation: u64,
     mandated: u64,
     /// Length of its config chain.
     length: u64,
-    log_end: LogPlace,
+    log_end: SnapshotLogId,
     /// True if this node's log contains the last entry of that log, and so everything before it.
     held: bool,
     /// A leader that may still lead. Node 0 if the answering node has just started.
@@ -79,463 +79,609 @@ struct Said {
 }
 
 /// The node that wants to continue, and what it knows.
-struct Asking<'a> {
+struct RecoveryCandidate<'a> {
     node: NodeId,
     /// Its own answers, from before and after it asked the others.
-    own: [Said; 2],
+    own: [ClusterStateReport; 2],
     generation: u64,
     /// Length of the config chain from which it would continue.
     length: u64,
     /// The end of its log, if it would continue with that.
-    end: Option<LogPlace>,
-    roster: &'a MemberList,
+    end: Option<SnapshotLogId>,
+    member_list: &'a MemberList,
     /// The mandate that it has carried out. Since then it votes alone.
-    alone: Option<&'a RecoveryGrant>,
+    active_mandate: Option<&'a Mandate>,
     /// Members that would continue with it.
     stay: &'a BTreeSet<NodeId>,
 }
 
 impl Discovery {
     /// Why this node, with identity key `own`, must not continue from `chain` with only the nodes that `stay`. `end`: the end of its log.
-    pub async fn recovery_blocker(
+    pub async fn find_recovery_blocker(
         &self,
         chain: &ConfigChain,
         own: VerifyingKey,
-        end: Option<LogPlace>,
+        end: Option<SnapshotLogId>,
         stay: &BTreeSet<NodeId>,
     ) -> Option<RecoveryBlocker> {
-        let (lineage, before) = (chain.lineage()?, self.said(own));
-        let everybody = self
+        let (lineage, before) = (chain.lineage()?, self.own_report(own));
+        let addresses = self
             .peers
-            .anybody()
+            .nodes_with_known_address()
             .into_iter()
-            .flat_map(|node| self.peers.places(node).into_iter().map(move |at| (node, at)));
-        let (said, mut answers): (Vec<_>, Vec<_>) =
-            join_all(everybody.map(|place| self.examine(place, lineage))).await.into_iter().unzip();
-        let present = chain.roster()?.present();
+            .flat_map(|node| self.peers.candidate_addresses(node).into_iter().map(move |at| (node, at)));
+        let (reports, mut answers): (Vec<_>, Vec<_>) =
+            join_all(addresses.map(|place| self.probe_member(place, lineage))).await.into_iter().unzip();
+        let present = chain.member_list()?.active_nodes();
         answers.retain(|answer| present.contains(&answer.node));
         let unasked = answers
             .iter()
-            .find(|answer| answer.found == MemberFound::NoAnswer(PortState::Tls))
+            .find(|answer| answer.found == MemberProbeResult::NoAnswer(PortState::Tls))
             .map(|answer| answer.node);
         *self.member_answers.lock() = answers;
-        let alone = self.peers.recovery_grant().map(|signed| &signed.mandate);
+        let active_mandate = self.peers.pending_mandate().map(|signed| &signed.mandate);
         let (generation, length) = (chain.generation(), chain.length());
-        let (node, own) = (self.peers.node(), [before, self.said(own)]);
-        let asking = Asking { node, own, generation, length, end, roster: chain.roster()?, alone, stay };
+        let (node, own) = (self.peers.node(), [before, self.own_report(own)]);
+        let candidate = RecoveryCandidate {
+            node,
+            own,
+            generation,
+            length,
+            end,
+            member_list: chain.member_list()?,
+            active_mandate,
+            stay,
+        };
         // Once custodians have signed, another program at an old address must not keep the cluster down.
-        judge(&asking, said.into_iter().flatten().collect())
-            .or(unasked.filter(|_| alone.is_none()).map(RecoveryBlocker::Unasked))
+        find_blocker(&candidate, reports.into_iter().flatten().collect())
+            .or(unasked.filter(|_| active_mandate.is_none()).map(RecoveryBlocker::UnverifiedTlsListener))
     }
 
-    async fn examine(&self, (node, address): (NodeId, String), lineage: Lineage) -> (Option<Said>, MemberAnswer) {
-        let (said, port) = join(self.look_at(&address, lineage), self.peers.probe(&address, ANSWER_WAIT)).await;
-        let found = match &said {
-            Ok(said) => MemberFound::Node(said.from.claims),
-            Err(CallFailed::Refused(_)) => MemberFound::Stranger,
-            Err(CallFailed::Unreachable | CallFailed::Late) => MemberFound::NoAnswer(port),
+    async fn probe_member(
+        &self,
+        (node, address): (NodeId, String),
+        lineage: Lineage,
+    ) -> (Option<ClusterStateReport>, MemberAnswer) {
+        let (report, port) = join(self.fetch_report(&address, lineage), self.peers.probe(&address, ANSWER_WAIT)).await;
+        let found = match &report {
+            Ok(report) => MemberProbeResult::Node(report.from.claimed_id),
+            Err(PeerCallFailed::Refused(_)) => MemberProbeResult::ForeignNode,
+            Err(PeerCallFailed::Unreachable | PeerCallFailed::TimedOut) => MemberProbeResult::NoAnswer(port),
         };
-        (said.ok(), MemberAnswer { node, address, found })
+        (report.ok(), MemberAnswer { node, address, found })
     }
 
     /// A reachable node of this cluster, if there is one. In that case no restore can be rehearsed.
-    pub async fn living(&self, lineage: Lineage) -> Option<NodeId> {
-        let everybody = self.peers.anybody().into_iter().flat_map(|node| self.peers.places(node));
-        let found = join_all(everybody.map(|address| self.living_at(address, lineage))).await;
-        found.into_iter().flatten().next().map(|from| from.claims)
+    pub async fn find_reachable_node(&self, lineage: Lineage) -> Option<NodeId> {
+        let addresses =
+            self.peers.nodes_with_known_address().into_iter().flat_map(|node| self.peers.candidate_addresses(node));
+        let found = join_all(addresses.map(|address| self.cluster_node_at_address(address, lineage))).await;
+        found.into_iter().flatten().next().map(|from| from.claimed_id)
     }
 
     /// The node of this cluster that answers at `address`. The request tells it nothing about this node.
-    pub async fn living_at(&self, address: String, lineage: Lineage) -> Option<PeerCertificate> {
-        self.look_at(&address, lineage).await.ok().map(|said| said.from)
+    pub async fn cluster_node_at_address(&self, address: String, lineage: Lineage) -> Option<PeerCertificate> {
+        self.fetch_report(&address, lineage).await.ok().map(|report| report.from)
     }
 
     /// This node's own answer to the question that it asks others. `own`: its identity key.
-    fn said(&self, own: VerifyingKey) -> Said {
-        let (chain, mandated, log_end) = self.stands();
-        let from = PeerCertificate { key: own, claims: self.peers.node() };
-        let (held, leader) = (self.log.holds_entry(&id_of(&log_end)), lately(self.leader()));
-        Said { from, generation: chain.generation(), mandated, length: chain.length(), log_end, held, leader }
+    fn own_report(&self, own: VerifyingKey) -> ClusterStateReport {
+        let (chain, mandated, log_end) = self.chain_mandate_and_log_end();
+        let from = PeerCertificate { key: own, claimed_id: self.peers.node() };
+        let (held, leader) = (
+            self.log.contains_entry(&log_id_from_header_form(&log_end)),
+            recently_heard_leader(self.last_heard_leader()),
+        );
+        ClusterStateReport {
+            from,
+            generation: chain.generation(),
+            mandated,
+            length: chain.length(),
+            log_end,
+            held,
+            leader,
+        }
     }
 
-    async fn look_at(&self, address: &str, lineage: Lineage) -> Result<Said, CallFailed> {
+    async fn fetch_report(&self, address: &str, lineage: Lineage) -> Result<ClusterStateReport, PeerCallFailed> {
         // With `u64::MAX`, the other node sends no configs, as if this node had them all.
         let request = pb::AcquaintRequest { lineage: lineage.0.to_vec().into(), links: u64::MAX, ..Default::default() };
         let answer: Result<(_, pb::AcquaintReply), _> =
-            self.peers.call_plain(address, FrameKind::Discovery, &request, ANSWER_WAIT).await;
+            self.peers.call_without_envelope(address, FrameKind::Discovery, &request, ANSWER_WAIT).await;
         let (from, reply) = answer?;
         let log_end =
-            LogPlace { term: reply.last_log_term, leader: reply.last_log_leader, index: reply.last_log_index };
+            SnapshotLogId { term: reply.last_log_term, leader: reply.last_log_leader, index: reply.last_log_index };
         let pb::AcquaintReply { generation, mandated, length, leader, leader_ms_ago, committed_index, .. } = reply;
-        if self.peers.member(from.claims).is_some_and(|line| line.key == from.key) {
-            self.leaders.learn(committed_index);
+        if self.peers.member(from.claimed_id).is_some_and(|member| member.key == from.key) {
+            self.leaders.record_committed_index(committed_index);
         }
-        let (held, leader) = (self.log.holds_entry(&id_of(&log_end)), lately((leader, leader_ms_ago)));
-        Ok(Said { from, generation, mandated, length, log_end, held, leader })
+        let (held, leader) = (
+            self.log.contains_entry(&log_id_from_header_form(&log_end)),
+            recently_heard_leader((leader, leader_ms_ago)),
+        );
+        Ok(ClusterStateReport { from, generation, mandated, length, log_end, held, leader })
     }
 }
 
 /// The leader, if it was heard less than `LEADER_SILENCE` ago, so that it may still lead.
-fn lately((leader, ms_ago): (u64, u64)) -> Option<NodeId> {
+fn recently_heard_leader((leader, ms_ago): (u64, u64)) -> Option<NodeId> {
     (Duration::from_millis(ms_ago) < LEADER_SILENCE).then_some(NodeId(leader))
 }
 
-fn judge(asking: &Asking<'_>, mut said: Vec<Said>) -> Option<RecoveryBlocker> {
-    let Asking { node, generation, length, roster, alone, .. } = *asking;
+fn find_blocker(candidate: &RecoveryCandidate<'_>, mut reports: Vec<ClusterStateReport>) -> Option<RecoveryBlocker> {
+    let RecoveryCandidate { node, generation, length, member_list, active_mandate, .. } = *candidate;
     // This node may now listen at the former address of another one. Its own answer does not count. A copy of this node may answer differently,
     // and then counts.
-    said.retain(|said| !asking.own.contains(said));
-    if let Some(later) = said.iter().find(|said| said.generation > generation) {
-        return Some(RecoveryBlocker::Later(later.from.claims));
+    reports.retain(|report| !candidate.own.contains(report));
+    if let Some(later) = reports.iter().find(|report| report.generation > generation) {
+        return Some(RecoveryBlocker::LaterGeneration(later.from.claimed_id));
     }
-    if let Some(survivor) = said.iter().find(|said| said.mandated > generation) {
-        return Some(RecoveryBlocker::Granted(survivor.from.claims));
+    if let Some(survivor) = reports.iter().find(|report| report.mandated > generation) {
+        return Some(RecoveryBlocker::OtherMandate(survivor.from.claimed_id));
     }
-    if !asking.stay.is_empty() {
-        return judge_beside(asking, &said);
+    if !candidate.stay.is_empty() {
+        return find_blocker_with_staying_nodes(candidate, &reports);
     }
-    let themselves = |said: &&Said| roster.member(said.from.claims).is_some_and(|line| line.key == said.from.key);
-    let (voters, reached) = (roster.voters(), said.iter().filter(themselves).map(|said| said.from.claims));
+    let is_verified_member = |report: &&ClusterStateReport| {
+        member_list.member(report.from.claimed_id).is_some_and(|member| member.key == report.from.key)
+    };
+    let (voters, reached) =
+        (member_list.voters(), reports.iter().filter(is_verified_member).map(|report| report.from.claimed_id));
     let reached: BTreeSet<NodeId> = voters.intersection(&reached.collect()).copied().filter(|n| *n != node).collect();
     let is_most = |count: usize| count > voters.len() / 2;
     let with_this_one = reached.len() + usize::from(voters.contains(&node));
     if is_most(reached.len()) {
-        return Some(RecoveryBlocker::Voters);
+        return Some(RecoveryBlocker::MajorityReachable);
     }
-    let newer = said.iter().find(|said| said.length > length).map(|said| said.from.claims);
-    let end = alone.map_or(asking.end, ended);
+    let newer = reports.iter().find(|report| report.length > length).map(|report| report.from.claimed_id);
+    let end = active_mandate.map_or(candidate.end, survivor_log_end);
     // Of a voter and a learner, the one with the longer log continues. If both are equal, the voter does.
-    let has_as_much = |said: &&Said| end.is_none_or(|end| said.log_end >= end);
-    let survivor = said.iter().filter(has_as_much).map(|said| said.from.claims).find(|from| reached.contains(from));
+    let has_as_much = |report: &&ClusterStateReport| end.is_none_or(|end| report.log_end >= end);
+    let survivor =
+        reports.iter().filter(has_as_much).map(|report| report.from.claimed_id).find(|from| reached.contains(from));
     // A node that was restored from a snapshot gives way to every member that still has its disk, even to a learner.
-    let present = roster.present();
-    let mut stores = said.iter().filter(|_| end.is_none()).filter(themselves).map(|said| said.from.claims);
+    let present = member_list.active_nodes();
+    let mut stores =
+        reports.iter().filter(|_| end.is_none()).filter(is_verified_member).map(|report| report.from.claimed_id);
     let stores = stores.find(|from| present.contains(from));
     if let Some(survivor) = survivor.or(newer).or(stores).filter(|_| !voters.contains(&node)) {
-        return Some(RecoveryBlocker::Survivor(survivor));
+        return Some(RecoveryBlocker::BetterSurvivor(survivor));
     }
     // A node that has carried out its recovery grant votes alone, so it no longer counts towards a majority.
-    if alone.is_none() && is_most(with_this_one) {
-        return Some(RecoveryBlocker::Voters);
+    if active_mandate.is_none() && is_most(with_this_one) {
+        return Some(RecoveryBlocker::MajorityReachable);
     }
-    let longer = |end| said.iter().filter(themselves).find(|said| said.log_end > end);
+    let longer = |end| reports.iter().filter(is_verified_member).find(|report| report.log_end > end);
     if let Some(longer) = end.and_then(longer) {
-        return Some(RecoveryBlocker::Longer(longer.from.claims));
+        return Some(RecoveryBlocker::LongerLog(longer.from.claimed_id));
     }
     if let Some(back) = reached.first().filter(|_| is_most(with_this_one)) {
-        return Some(RecoveryBlocker::Back(*back));
+        return Some(RecoveryBlocker::VoterReturned(*back));
     }
     // The cluster is alive, and this node is cut off from it. A leader that answers, or this node itself, does not count: it has lost its majority.
-    let answers = |node: NodeId| said.iter().any(|said| said.from.claims == node);
+    let answers = |node: NodeId| reports.iter().any(|report| report.from.claimed_id == node);
     let leads_on = |leader: NodeId| leader != NodeId(0) && leader != node && !answers(leader);
-    let led = said.iter().filter(themselves).find(|said| said.leader.is_some_and(leads_on));
-    led.map(|led| RecoveryBlocker::Led(led.from.claims))
+    let led = reports.iter().filter(is_verified_member).find(|report| report.leader.is_some_and(leads_on));
+    led.map(|led| RecoveryBlocker::LeaderAlive(led.from.claimed_id))
 }
 
 /// The same checks if other members stay. Those answer as expected, so their number says nothing. Instead, before custodians sign, each of
 /// them must answer, and no other member may. None of them may still have a leader, or know more than this node.
-fn judge_beside(asking: &Asking<'_>, said: &[Said]) -> Option<RecoveryBlocker> {
-    let Asking { node, length, roster, alone, stay, .. } = *asking;
-    let is_member = |said: &&Said| {
-        let line = roster.member(said.from.claims).filter(|line| line.role != Role::Retired);
-        said.from.claims != node && line.is_some_and(|line| line.key == said.from.key)
+fn find_blocker_with_staying_nodes(
+    candidate: &RecoveryCandidate<'_>,
+    reports: &[ClusterStateReport],
+) -> Option<RecoveryBlocker> {
+    let RecoveryCandidate { node, length, member_list, active_mandate, stay, .. } = *candidate;
+    let is_member = |report: &&ClusterStateReport| {
+        let member = member_list.member(report.from.claimed_id).filter(|member| member.role != MemberRole::Retired);
+        report.from.claimed_id != node && member.is_some_and(|member| member.key == report.from.key)
     };
-    let said: Vec<&Said> = said.iter().filter(is_member).collect();
-    let answers = |node: NodeId| said.iter().any(|said| said.from.claims == node);
+    let reports: Vec<&ClusterStateReport> = reports.iter().filter(is_member).collect();
+    let answers = |node: NodeId| reports.iter().any(|report| report.from.claimed_id == node);
     // A node that is lost after custodians have signed must not prevent the others from continuing.
-    if let Some(silent) = stay.iter().find(|node| alone.is_none() && !answers(**node)) {
-        return Some(RecoveryBlocker::Silent(*silent));
+    if let Some(silent) = stay.iter().find(|node| active_mandate.is_none() && !answers(**node)) {
+        return Some(RecoveryBlocker::StayingNodeSilent(*silent));
     }
     // After custodians have signed, only voters that come back count. These include the previous voters, because Raft may still be changing
     // from them to the current ones.
-    let votes = |node: &NodeId| roster.voters().contains(node) || roster.before.contains(node);
-    let in_the_way = |node: &NodeId| !stay.contains(node) && (alone.is_none() || votes(node));
-    if let Some(unnamed) = said.iter().map(|said| said.from.claims).find(in_the_way) {
-        return Some(if alone.is_some() { RecoveryBlocker::Back(unnamed) } else { RecoveryBlocker::Unnamed(unnamed) });
+    let votes = |node: &NodeId| member_list.voters().contains(node) || member_list.previous_voters.contains(node);
+    let in_the_way = |node: &NodeId| !stay.contains(node) && (active_mandate.is_none() || votes(node));
+    if let Some(unnamed) = reports.iter().map(|report| report.from.claimed_id).find(in_the_way) {
+        return Some(if active_mandate.is_some() {
+            RecoveryBlocker::VoterReturned(unnamed)
+        } else {
+            RecoveryBlocker::UnlistedMember(unnamed)
+        });
     }
     // A leader that answers is asked itself.
     let leads_on = |leader: NodeId| leader != node && !answers(leader);
-    if alone.is_none() && asking.own[1].leader.is_some_and(leads_on) {
-        return Some(RecoveryBlocker::Led(node));
+    if active_mandate.is_none() && candidate.own[1].leader.is_some_and(leads_on) {
+        return Some(RecoveryBlocker::LeaderAlive(node));
     }
-    let has_leader = |said: &&&Said| {
+    let has_leader = |report: &&&ClusterStateReport| {
         // A node that has just started does not know of a leader. That counts only before custodians have signed.
-        let leader = said.leader.filter(|leader| *leader != NodeId(0) || alone.is_none());
-        leader.is_some_and(|leader| leader == said.from.claims || leads_on(leader))
+        let leader = report.leader.filter(|leader| *leader != NodeId(0) || active_mandate.is_none());
+        leader.is_some_and(|leader| leader == report.from.claimed_id || leads_on(leader))
     };
-    if let Some(led) = said.iter().find(has_leader) {
-        return Some(RecoveryBlocker::Led(led.from.claims));
+    if let Some(led) = reports.iter().find(has_leader) {
+        return Some(RecoveryBlocker::LeaderAlive(led.from.claimed_id));
     }
-    let end = alone.map_or(asking.end, ended);
-    let longer = |said: &&&Said| end.is_some_and(|end| said.log_end > end) && !said.held;
-    if let Some(longer) = said.iter().find(longer) {
-        return Some(RecoveryBlocker::Longer(longer.from.claims));
+    let end = active_mandate.map_or(candidate.end, survivor_log_end);
+    let longer = |report: &&&ClusterStateReport| end.is_some_and(|end| report.log_end > end) && !report.held;
+    if let Some(longer) = reports.iter().find(longer) {
+        return Some(RecoveryBlocker::LongerLog(longer.from.claimed_id));
     }
-    said.iter().find(|said| said.length > length).map(|said| RecoveryBlocker::Ahead(said.from.claims))
+    reports
+        .iter()
+        .find(|report| report.length > length)
+        .map(|report| RecoveryBlocker::LongerChain(report.from.claimed_id))
 }
 
 /// The end of the survivor's log. `None` if the mandate is for a snapshot.
-fn ended(mandate: &RecoveryGrant) -> Option<LogPlace> {
-    match mandate.ground {
-        Ground::Survivor(end) => Some(end),
-        Ground::Restored(_) | Ground::Rehearsed(_) => None,
+fn survivor_log_end(mandate: &Mandate) -> Option<SnapshotLogId> {
+    match mandate.source {
+        RecoverySource::Survivor(end) => Some(end),
+        RecoverySource::Restored(_) | RecoverySource::Rehearsed(_) => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use claviger_core::member_list::{Member, Role};
+    use claviger_core::member_list::{Member, MemberRole};
     use claviger_core::name::{Digest, DiskId};
     use claviger_core::time::UnixMs;
 
-    fn member(node: u64) -> Member {
+    fn voter(node: u64) -> Member {
         let key = VerifyingKey([node as u8; 32]);
-        Member { node: NodeId(node), key, disk: DiskId([node as u8; 16]), role: Role::Voter }
+        Member { node: NodeId(node), key, disk: DiskId([node as u8; 16]), role: MemberRole::Voter }
     }
 
-    fn says(node: u64, index: u64) -> Said {
-        let from = PeerCertificate { key: member(node).key, claims: NodeId(node) };
-        let log_end = LogPlace { term: 1, leader: 1, index };
-        Said { from, generation: 1, mandated: 0, length: 4, log_end, held: false, leader: None }
+    fn report_from(node: u64, index: u64) -> ClusterStateReport {
+        let from = PeerCertificate { key: voter(node).key, claimed_id: NodeId(node) };
+        let log_end = SnapshotLogId { term: 1, leader: 1, index };
+        ClusterStateReport { from, generation: 1, mandated: 0, length: 4, log_end, held: false, leader: None }
     }
 
     /// What blocks node 1 of three, whose log ends at entry 10.
-    fn kept(mandated: bool, said: &[Said]) -> Option<RecoveryBlocker> {
-        keeps(1, mandated, said)
+    fn blocker_for_node_1(mandated: bool, reports: &[ClusterStateReport]) -> Option<RecoveryBlocker> {
+        blocker_in_three_node_cluster(1, mandated, reports)
     }
 
     /// What blocks `node` in a cluster of nodes 1 to 3.
-    fn keeps(node: u64, mandated: bool, said: &[Said]) -> Option<RecoveryBlocker> {
-        keeps_of(&[1, 2, 3], node, mandated, said)
+    fn blocker_in_three_node_cluster(
+        node: u64,
+        mandated: bool,
+        reports: &[ClusterStateReport],
+    ) -> Option<RecoveryBlocker> {
+        blocker_in_cluster(&[1, 2, 3], node, mandated, reports)
     }
 
-    fn keeps_of(members: &[u64], node: u64, mandated: bool, said: &[Said]) -> Option<RecoveryBlocker> {
-        let roster = MemberList::first(members.iter().copied().map(member).collect());
+    fn blocker_in_cluster(
+        members: &[u64],
+        node: u64,
+        mandated: bool,
+        reports: &[ClusterStateReport],
+    ) -> Option<RecoveryBlocker> {
+        let member_list = MemberList::initial(members.iter().copied().map(voter).collect());
         // A node that is not a member has only a snapshot, and no log.
-        let end = members.contains(&node).then_some(LogPlace { term: 1, leader: 1, index: 10 });
-        let mandate = RecoveryGrant {
+        let end = members.contains(&node).then_some(SnapshotLogId { term: 1, leader: 1, index: 10 });
+        let mandate = Mandate {
             lineage: Lineage([1; 32]),
             generation: 2,
-            survivor: member(node),
-            ground: end.map_or(Ground::Restored(Digest([1; 32])), Ground::Survivor),
+            survivor: voter(node),
+            source: end.map_or(RecoverySource::Restored(Digest([1; 32])), RecoverySource::Survivor),
             head: Digest([1; 32]),
             nonce: [1; 16],
             expires: UnixMs(1),
             opener: "spiffe://test/claviger/operator/root".parse().unwrap(),
             stay: BTreeSet::new(),
         };
-        let alone = mandated.then_some(&mandate);
-        let own = Said { mandated: if mandated { 2 } else { 0 }, ..says(node, 10) };
+        let active_mandate = mandated.then_some(&mandate);
+        let own = ClusterStateReport { mandated: if mandated { 2 } else { 0 }, ..report_from(node, 10) };
         let own = [own.clone(), own];
         let stay = &mandate.stay;
-        let asking = Asking { node: NodeId(node), own, generation: 1, length: 4, end, roster: &roster, alone, stay };
-        judge(&asking, said.to_vec())
+        let candidate = RecoveryCandidate {
+            node: NodeId(node),
+            own,
+            generation: 1,
+            length: 4,
+            end,
+            member_list: &member_list,
+            active_mandate,
+            stay,
+        };
+        find_blocker(&candidate, reports.to_vec())
     }
 
     /// What blocks learner 4 from continuing with learners 5 and 6, after voters 1 to 3 were lost. Its log ends at entry 10.
-    fn keeps_region(mandated: bool, said: &[Said]) -> Option<RecoveryBlocker> {
-        let mut members: Vec<Member> = (1..=6).map(member).collect();
-        members[3..].iter_mut().for_each(|line| line.role = Role::Learner);
-        keeps_of_region(&MemberList::first(members), mandated, said)
+    fn blocker_for_learner_region(mandated: bool, reports: &[ClusterStateReport]) -> Option<RecoveryBlocker> {
+        let mut members: Vec<Member> = (1..=6).map(voter).collect();
+        members[3..].iter_mut().for_each(|member| member.role = MemberRole::Learner);
+        blocker_for_region_with_member_list(&MemberList::initial(members), mandated, reports)
     }
 
-    fn keeps_of_region(roster: &MemberList, mandated: bool, said: &[Said]) -> Option<RecoveryBlocker> {
-        let end = LogPlace { term: 1, leader: 1, index: 10 };
-        let mandate = RecoveryGrant {
+    fn blocker_for_region_with_member_list(
+        member_list: &MemberList,
+        mandated: bool,
+        reports: &[ClusterStateReport],
+    ) -> Option<RecoveryBlocker> {
+        let end = SnapshotLogId { term: 1, leader: 1, index: 10 };
+        let mandate = Mandate {
             lineage: Lineage([1; 32]),
             generation: 2,
-            survivor: member(4),
-            ground: Ground::Survivor(end),
+            survivor: voter(4),
+            source: RecoverySource::Survivor(end),
             head: Digest([1; 32]),
             nonce: [1; 16],
             expires: UnixMs(1),
             opener: "spiffe://test/claviger/operator/root".parse().unwrap(),
             stay: [5, 6].map(NodeId).into(),
         };
-        let own = Said { mandated: if mandated { 2 } else { 0 }, ..says(4, 10) };
-        let asking = Asking {
+        let own = ClusterStateReport { mandated: if mandated { 2 } else { 0 }, ..report_from(4, 10) };
+        let candidate = RecoveryCandidate {
             node: NodeId(4),
             own: [own.clone(), own],
             generation: 1,
             length: 4,
             end: Some(end),
-            roster,
-            alone: mandated.then_some(&mandate),
+            member_list,
+            active_mandate: mandated.then_some(&mandate),
             stay: &mandate.stay,
         };
-        judge(&asking, said.to_vec())
+        find_blocker(&candidate, reports.to_vec())
     }
 
     #[test]
-    fn a_region_goes_on_when_each_of_its_nodes_answers_and_none_has_more() {
-        let (five, six) = (says(5, 10), says(6, 9));
-        assert_eq!(keeps_region(false, &[five.clone(), six.clone()]), None);
-        assert_eq!(keeps_region(false, std::slice::from_ref(&five)), Some(RecoveryBlocker::Silent(NodeId(6))));
+    fn region_may_recover_if_all_its_nodes_answer_and_none_is_ahead() {
+        let (five, six) = (report_from(5, 10), report_from(6, 9));
+        assert_eq!(blocker_for_learner_region(false, &[five.clone(), six.clone()]), None);
         assert_eq!(
-            keeps_region(true, std::slice::from_ref(&five)),
+            blocker_for_learner_region(false, std::slice::from_ref(&five)),
+            Some(RecoveryBlocker::StayingNodeSilent(NodeId(6)))
+        );
+        assert_eq!(
+            blocker_for_learner_region(true, std::slice::from_ref(&five)),
             None,
             "node 6 was lost after custodians had signed"
         );
         for mandated in [false, true] {
-            let keeps = |six: Said| keeps_region(mandated, &[five.clone(), six]);
-            assert_eq!(keeps(says(6, 11)), Some(RecoveryBlocker::Longer(NodeId(6))));
-            assert_eq!(keeps(Said { held: true, ..says(6, 11) }), None, "node 4 has had the same since");
-            assert_eq!(keeps(Said { length: 5, ..six.clone() }), Some(RecoveryBlocker::Ahead(NodeId(6))));
+            let blocker = |six: ClusterStateReport| blocker_for_learner_region(mandated, &[five.clone(), six]);
+            assert_eq!(blocker(report_from(6, 11)), Some(RecoveryBlocker::LongerLog(NodeId(6))));
+            assert_eq!(
+                blocker(ClusterStateReport { held: true, ..report_from(6, 11) }),
+                None,
+                "node 4 has had the same since"
+            );
+            assert_eq!(
+                blocker(ClusterStateReport { length: 5, ..six.clone() }),
+                Some(RecoveryBlocker::LongerChain(NodeId(6)))
+            );
         }
     }
 
     #[test]
     fn refuses_a_region_while_another_voter_answers_or_a_leader_was_just_heard() {
-        let with = |mandated: bool, six: Said, more: &[Said]| {
-            keeps_region(mandated, &[&[says(5, 10), six][..], more].concat())
+        let with = |mandated: bool, six: ClusterStateReport, more: &[ClusterStateReport]| {
+            blocker_for_learner_region(mandated, &[&[report_from(5, 10), six][..], more].concat())
         };
-        assert_eq!(with(false, says(6, 10), &[says(1, 1)]), Some(RecoveryBlocker::Unnamed(NodeId(1))));
-        assert_eq!(with(true, says(6, 10), &[says(1, 1)]), Some(RecoveryBlocker::Back(NodeId(1))));
-        let heard = |leader| Said { leader: Some(NodeId(leader)), ..says(6, 10) };
+        assert_eq!(
+            with(false, report_from(6, 10), &[report_from(1, 1)]),
+            Some(RecoveryBlocker::UnlistedMember(NodeId(1)))
+        );
+        assert_eq!(
+            with(true, report_from(6, 10), &[report_from(1, 1)]),
+            Some(RecoveryBlocker::VoterReturned(NodeId(1)))
+        );
+        let heard = |leader| ClusterStateReport { leader: Some(NodeId(leader)), ..report_from(6, 10) };
         for mandated in [false, true] {
-            assert_eq!(with(mandated, heard(1), &[]), Some(RecoveryBlocker::Led(NodeId(6))), "node 4 cannot ask it");
-            assert_eq!(with(mandated, heard(6), &[]), Some(RecoveryBlocker::Led(NodeId(6))), "it leads");
+            assert_eq!(
+                with(mandated, heard(1), &[]),
+                Some(RecoveryBlocker::LeaderAlive(NodeId(6))),
+                "node 4 cannot ask it"
+            );
+            assert_eq!(with(mandated, heard(6), &[]), Some(RecoveryBlocker::LeaderAlive(NodeId(6))), "it leads");
             assert_eq!(with(mandated, heard(5), &[]), None, "node 5 answers, and leads no more");
             assert_eq!(with(mandated, heard(4), &[]), None, "this node itself");
         }
-        assert_eq!(with(false, heard(0), &[]), Some(RecoveryBlocker::Led(NodeId(6))), "it has just started");
+        assert_eq!(with(false, heard(0), &[]), Some(RecoveryBlocker::LeaderAlive(NodeId(6))), "it has just started");
         assert_eq!(with(true, heard(0), &[]), None);
     }
 
     /// The member list already names 4 to 6 as voters, but Raft still needs 1 to 3.
     #[test]
-    fn a_region_that_was_lost_in_the_middle_of_a_switch_leaves_the_other_one_to_go_on() {
-        let mut members: Vec<Member> = (1..=6).map(member).collect();
-        members[..3].iter_mut().for_each(|line| line.role = Role::Learner);
-        let roster = MemberList { epoch: 2, members, before: [1, 2, 3].map(NodeId).into() };
-        let both = [says(5, 10), says(6, 10)];
-        assert_eq!(keeps_of_region(&roster, false, &both), None);
-        let back = [&both[..], &[says(2, 10)]].concat();
+    fn region_may_recover_if_the_other_was_lost_during_a_voter_switch() {
+        let mut members: Vec<Member> = (1..=6).map(voter).collect();
+        members[..3].iter_mut().for_each(|member| member.role = MemberRole::Learner);
+        let member_list = MemberList { epoch: 2, members, previous_voters: [1, 2, 3].map(NodeId).into() };
+        let both = [report_from(5, 10), report_from(6, 10)];
+        assert_eq!(blocker_for_region_with_member_list(&member_list, false, &both), None);
+        let back = [&both[..], &[report_from(2, 10)]].concat();
         assert_eq!(
-            keeps_of_region(&roster, true, &back),
-            Some(RecoveryBlocker::Back(NodeId(2))),
+            blocker_for_region_with_member_list(&member_list, true, &back),
+            Some(RecoveryBlocker::VoterReturned(NodeId(2))),
             "it may vote with 5 and 6"
         );
     }
 
     #[test]
-    fn a_voter_that_comes_back_keeps_the_survivor_from_going_on() {
-        assert_eq!(kept(false, &[]), None);
-        assert_eq!(kept(false, &[says(2, 10)]), Some(RecoveryBlocker::Voters), "the two can go on together");
-        assert_eq!(kept(true, &[]), None);
-        assert_eq!(kept(true, &[says(2, 10)]), Some(RecoveryBlocker::Back(NodeId(2))), "it may have found node 3");
-        assert_eq!(kept(true, &[says(2, 10), says(3, 9)]), Some(RecoveryBlocker::Voters), "these two can go on");
+    fn returning_voter_blocks_recovery() {
+        assert_eq!(blocker_for_node_1(false, &[]), None);
+        assert_eq!(
+            blocker_for_node_1(false, &[report_from(2, 10)]),
+            Some(RecoveryBlocker::MajorityReachable),
+            "the two can go on together"
+        );
+        assert_eq!(blocker_for_node_1(true, &[]), None);
+        assert_eq!(
+            blocker_for_node_1(true, &[report_from(2, 10)]),
+            Some(RecoveryBlocker::VoterReturned(NodeId(2))),
+            "it may have found node 3"
+        );
+        assert_eq!(
+            blocker_for_node_1(true, &[report_from(2, 10), report_from(3, 9)]),
+            Some(RecoveryBlocker::MajorityReachable),
+            "these two can go on"
+        );
     }
 
     /// Nodes 4 and 5 are learners.
     #[test]
-    fn refuses_a_node_alone_while_another_one_still_hears_a_leader() {
-        let mut members: Vec<Member> = (1..=5).map(member).collect();
-        members[3..].iter_mut().for_each(|line| line.role = Role::Learner);
-        let (roster, end, stay) = (MemberList::first(members), Some(says(4, 10).log_end), BTreeSet::new());
-        let keeps = |leader| {
-            let own = [says(4, 10), says(4, 10)];
-            let (node, roster, stay) = (NodeId(4), &roster, &stay);
-            let asking = Asking { node, own, generation: 1, length: 4, end, roster, alone: None, stay };
-            judge(&asking, vec![Said { leader, ..says(5, 10) }])
+    fn refuses_recovery_while_another_node_still_hears_a_leader() {
+        let mut members: Vec<Member> = (1..=5).map(voter).collect();
+        members[3..].iter_mut().for_each(|member| member.role = MemberRole::Learner);
+        let (member_list, end, stay) =
+            (MemberList::initial(members), Some(report_from(4, 10).log_end), BTreeSet::new());
+        let blocker = |leader| {
+            let own = [report_from(4, 10), report_from(4, 10)];
+            let (node, member_list, stay) = (NodeId(4), &member_list, &stay);
+            let candidate =
+                RecoveryCandidate { node, own, generation: 1, length: 4, end, member_list, active_mandate: None, stay };
+            find_blocker(&candidate, vec![ClusterStateReport { leader, ..report_from(5, 10) }])
         };
-        assert_eq!(keeps(Some(NodeId(1))), Some(RecoveryBlocker::Led(NodeId(5))), "node 4 cannot ask it");
+        assert_eq!(blocker(Some(NodeId(1))), Some(RecoveryBlocker::LeaderAlive(NodeId(5))), "node 4 cannot ask it");
         for other in [None, Some(NodeId(0)), Some(NodeId(4)), Some(NodeId(5))] {
-            assert_eq!(keeps(other), None, "{other:?}");
+            assert_eq!(blocker(other), None, "{other:?}");
         }
     }
 
     #[test]
-    fn who_comes_back_with_more_keeps_the_survivor_from_going_on() {
-        assert_eq!(kept(true, &[says(2, 11)]), Some(RecoveryBlocker::Longer(NodeId(2))));
-        let stranger = Said { from: PeerCertificate { key: VerifyingKey([9; 32]), claims: NodeId(2) }, ..says(2, 11) };
-        assert_eq!(kept(true, &[stranger]), None, "its key is not the member's");
-        let newcomer = Said { length: 5, ..says(5, 12) };
-        assert_eq!(kept(true, &[newcomer]), None, "a survivor hears of it by the chain, and follows");
+    fn returning_member_with_longer_log_blocks_recovery() {
+        assert_eq!(blocker_for_node_1(true, &[report_from(2, 11)]), Some(RecoveryBlocker::LongerLog(NodeId(2))));
+        let stranger = ClusterStateReport {
+            from: PeerCertificate { key: VerifyingKey([9; 32]), claimed_id: NodeId(2) },
+            ..report_from(2, 11)
+        };
+        assert_eq!(blocker_for_node_1(true, &[stranger]), None, "its key is not the member's");
+        let newcomer = ClusterStateReport { length: 5, ..report_from(5, 12) };
+        assert_eq!(blocker_for_node_1(true, &[newcomer]), None, "a survivor hears of it by the chain, and follows");
     }
 
     #[test]
-    fn who_has_nothing_but_a_snapshot_gives_way_to_any_voter() {
+    fn any_reachable_voter_blocks_recovery_from_a_snapshot() {
         for mandated in [false, true] {
-            assert_eq!(keeps(4, mandated, &[]), None);
-            assert_eq!(keeps(4, mandated, &[says(5, 10)]), None, "node 5 is not a member");
-            assert_eq!(keeps(4, mandated, &[says(3, 1)]), Some(RecoveryBlocker::Survivor(NodeId(3))));
-            assert_eq!(keeps(4, mandated, &[says(3, 1), says(2, 1)]), Some(RecoveryBlocker::Voters));
-            let joined_since = Said { length: 5, ..says(5, 12) };
-            assert_eq!(keeps(4, mandated, &[joined_since]), Some(RecoveryBlocker::Survivor(NodeId(5))));
+            assert_eq!(blocker_in_three_node_cluster(4, mandated, &[]), None);
+            assert_eq!(
+                blocker_in_three_node_cluster(4, mandated, &[report_from(5, 10)]),
+                None,
+                "node 5 is not a member"
+            );
+            assert_eq!(
+                blocker_in_three_node_cluster(4, mandated, &[report_from(3, 1)]),
+                Some(RecoveryBlocker::BetterSurvivor(NodeId(3)))
+            );
+            assert_eq!(
+                blocker_in_three_node_cluster(4, mandated, &[report_from(3, 1), report_from(2, 1)]),
+                Some(RecoveryBlocker::MajorityReachable)
+            );
+            let joined_since = ClusterStateReport { length: 5, ..report_from(5, 12) };
+            assert_eq!(
+                blocker_in_three_node_cluster(4, mandated, &[joined_since]),
+                Some(RecoveryBlocker::BetterSurvivor(NodeId(5)))
+            );
         }
     }
 
     #[test]
-    fn who_has_nothing_but_a_snapshot_gives_way_to_a_member_that_only_follows() {
-        let mut members = [1, 2, 3, 4].map(member);
-        members[3].role = Role::Learner;
-        let (roster, stay) = (MemberList::first(members.into()), BTreeSet::new());
-        let (node, own) = (NodeId(9), [says(9, 0), says(9, 0)]);
-        let asking =
-            Asking { node, own, generation: 1, length: 4, end: None, roster: &roster, alone: None, stay: &stay };
-        assert_eq!(judge(&asking, vec![says(4, 10)]), Some(RecoveryBlocker::Survivor(NodeId(4))));
-        assert_eq!(judge(&asking, vec![says(5, 10)]), None, "node 5 is not a member");
+    fn reachable_learner_blocks_recovery_from_a_snapshot() {
+        let mut members = [1, 2, 3, 4].map(voter);
+        members[3].role = MemberRole::Learner;
+        let (member_list, stay) = (MemberList::initial(members.into()), BTreeSet::new());
+        let (node, own) = (NodeId(9), [report_from(9, 0), report_from(9, 0)]);
+        let candidate = RecoveryCandidate {
+            node,
+            own,
+            generation: 1,
+            length: 4,
+            end: None,
+            member_list: &member_list,
+            active_mandate: None,
+            stay: &stay,
+        };
+        assert_eq!(
+            find_blocker(&candidate, vec![report_from(4, 10)]),
+            Some(RecoveryBlocker::BetterSurvivor(NodeId(4)))
+        );
+        assert_eq!(find_blocker(&candidate, vec![report_from(5, 10)]), None, "node 5 is not a member");
     }
 
     #[test]
-    fn a_node_that_listens_where_another_one_did_is_no_company_to_itself() {
-        let own = Said { mandated: 2, ..says(1, 10) };
-        assert_eq!(kept(true, std::slice::from_ref(&own)), None);
-        assert_eq!(kept(true, &[own, says(2, 9)]), Some(RecoveryBlocker::Back(NodeId(2))), "the others count");
-        let namesake =
-            Said { mandated: 2, from: PeerCertificate { key: VerifyingKey([9; 32]), ..says(1, 1).from }, ..says(1, 1) };
+    fn own_report_from_another_nodes_old_address_is_ignored() {
+        let own = ClusterStateReport { mandated: 2, ..report_from(1, 10) };
+        assert_eq!(blocker_for_node_1(true, std::slice::from_ref(&own)), None);
         assert_eq!(
-            kept(true, &[namesake]),
-            Some(RecoveryBlocker::Granted(NodeId(1))),
+            blocker_for_node_1(true, &[own, report_from(2, 9)]),
+            Some(RecoveryBlocker::VoterReturned(NodeId(2))),
+            "the others count"
+        );
+        let namesake = ClusterStateReport {
+            mandated: 2,
+            from: PeerCertificate { key: VerifyingKey([9; 32]), ..report_from(1, 1).from },
+            ..report_from(1, 1)
+        };
+        assert_eq!(
+            blocker_for_node_1(true, &[namesake]),
+            Some(RecoveryBlocker::OtherMandate(NodeId(1))),
             "it has the number, and is another one"
         );
-        let copy = Said { generation: 2, mandated: 0, ..says(1, 12) };
+        let copy = ClusterStateReport { generation: 2, mandated: 0, ..report_from(1, 12) };
         assert_eq!(
-            kept(true, &[copy]),
-            Some(RecoveryBlocker::Later(NodeId(1))),
+            blocker_for_node_1(true, &[copy]),
+            Some(RecoveryBlocker::LaterGeneration(NodeId(1))),
             "it has the key too, and has gone on before"
         );
     }
 
     /// One of three voters is left, and a learner.
     #[test]
-    fn of_a_voter_and_a_learner_that_are_left_exactly_one_goes_on() {
-        let mut members = [1, 2, 3, 4].map(member);
-        members[3].role = Role::Learner;
-        let roster = MemberList::first(members.into());
-        let keeps = |node: u64, own: u64, other: Said| {
-            let (said, end) = (says(node, own), Some(LogPlace { term: 1, leader: 1, index: own }));
-            let own = [said.clone(), said];
-            let (roster, stay) = (&roster, &BTreeSet::new());
-            let asking = Asking { node: NodeId(node), own, generation: 1, length: 4, end, roster, alone: None, stay };
-            judge(&asking, vec![other])
+    fn exactly_one_of_a_surviving_voter_and_learner_may_recover() {
+        let mut members = [1, 2, 3, 4].map(voter);
+        members[3].role = MemberRole::Learner;
+        let member_list = MemberList::initial(members.into());
+        let blocker = |node: u64, own: u64, other: ClusterStateReport| {
+            let (report, end) = (report_from(node, own), Some(SnapshotLogId { term: 1, leader: 1, index: own }));
+            let own = [report.clone(), report];
+            let (member_list, stay) = (&member_list, &BTreeSet::new());
+            let candidate = RecoveryCandidate {
+                node: NodeId(node),
+                own,
+                generation: 1,
+                length: 4,
+                end,
+                member_list,
+                active_mandate: None,
+                stay,
+            };
+            find_blocker(&candidate, vec![other])
         };
         for (voter, learner) in [(10, 9), (10, 10), (10, 11)] {
-            let (one, four) = (keeps(1, voter, says(4, learner)), keeps(4, learner, says(1, voter)));
+            let (one, four) = (blocker(1, voter, report_from(4, learner)), blocker(4, learner, report_from(1, voter)));
             let expected = if learner > voter {
-                (Some(RecoveryBlocker::Longer(NodeId(4))), None)
+                (Some(RecoveryBlocker::LongerLog(NodeId(4))), None)
             } else {
-                (None, Some(RecoveryBlocker::Survivor(NodeId(1))))
+                (None, Some(RecoveryBlocker::BetterSurvivor(NodeId(1))))
             };
             assert_eq!((one, four), expected, "{voter} and {learner}");
         }
     }
 
     #[test]
-    fn of_two_survivors_the_one_with_more_is_asked_before_there_is_a_recovery_grant() {
-        let five = |said: &[Said]| keeps_of(&[1, 2, 3, 4, 5], 1, false, said);
-        assert_eq!(five(&[says(2, 10)]), None);
-        assert_eq!(five(&[says(2, 11)]), Some(RecoveryBlocker::Longer(NodeId(2))));
-        assert_eq!(five(&[says(2, 11), says(3, 1)]), Some(RecoveryBlocker::Voters), "they can go on together");
+    fn survivor_with_longer_log_blocks_recovery_before_the_mandate() {
+        let five = |reports: &[ClusterStateReport]| blocker_in_cluster(&[1, 2, 3, 4, 5], 1, false, reports);
+        assert_eq!(five(&[report_from(2, 10)]), None);
+        assert_eq!(five(&[report_from(2, 11)]), Some(RecoveryBlocker::LongerLog(NodeId(2))));
+        assert_eq!(
+            five(&[report_from(2, 11), report_from(3, 1)]),
+            Some(RecoveryBlocker::MajorityReachable),
+            "they can go on together"
+        );
     }
 
     #[test]
-    fn another_survivor_and_a_later_generation_count_from_anybody() {
-        let survivor = Said { mandated: 2, ..says(7, 1) };
-        assert_eq!(kept(true, &[survivor]), Some(RecoveryBlocker::Granted(NodeId(7))));
-        let later = Said { generation: 2, ..says(7, 1) };
-        assert_eq!(kept(true, &[later]), Some(RecoveryBlocker::Later(NodeId(7))));
+    fn other_mandate_or_later_generation_blocks_even_from_a_non_member() {
+        let survivor = ClusterStateReport { mandated: 2, ..report_from(7, 1) };
+        assert_eq!(blocker_for_node_1(true, &[survivor]), Some(RecoveryBlocker::OtherMandate(NodeId(7))));
+        let later = ClusterStateReport { generation: 2, ..report_from(7, 1) };
+        assert_eq!(blocker_for_node_1(true, &[later]), Some(RecoveryBlocker::LaterGeneration(NodeId(7))));
     }
 }

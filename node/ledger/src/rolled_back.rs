@@ -2,19 +2,19 @@
 //! with it, because other nodes rely on what it has lost.
 
 use claviger_core::name::NodeId;
-use claviger_core::watermark::{Ballot, Position};
+use claviger_core::watermark::{Ballot, WatermarkPosition};
 use std::fmt;
 
 /// What was lost, and which node knew of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RolledBack {
+pub struct DiskRollback {
     /// The node that knew what the disk had held. `None` if the disk's own watermark shows it.
     pub known_by: Option<NodeId>,
-    pub lost: Forgotten,
+    pub lost: RollbackLoss,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Forgotten {
+pub enum RollbackLoss {
     /// Starts of the node.
     Start {
         /// The number of starts that the disk holds.
@@ -23,7 +23,7 @@ pub enum Forgotten {
         known: u64,
     },
     /// Another start of the node had the same number: one of the two has run on a copy of the disk.
-    Life {
+    DuplicateStart {
         /// The number that both starts have.
         start: u64,
     },
@@ -35,13 +35,13 @@ pub enum Forgotten {
     },
     Log {
         /// The last entry that the disk holds.
-        held: Option<Position>,
+        held: Option<WatermarkPosition>,
         /// The last entry that it is known to have held.
-        known: Position,
+        known: WatermarkPosition,
     },
 }
 
-impl fmt::Display for RolledBack {
+impl fmt::Display for DiskRollback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("this disk went back in time: ")?;
         self.lost.fmt(f)?;
@@ -53,14 +53,14 @@ impl fmt::Display for RolledBack {
     }
 }
 
-impl fmt::Display for Forgotten {
+impl fmt::Display for RollbackLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Forgotten::Start { held, known } => write!(f, "its count of starts is {held}, but there were {known}"),
-            Forgotten::Life { start } => {
+            RollbackLoss::Start { held, known } => write!(f, "its count of starts is {held}, but there were {known}"),
+            RollbackLoss::DuplicateStart { start } => {
                 write!(f, "another start had the number {start}, and it holds nothing of that one")
             }
-            Forgotten::Vote { held, known } => {
+            RollbackLoss::Vote { held, known } => {
                 let held = held.map_or(0, |held| held.term);
                 write!(
                     f,
@@ -68,23 +68,23 @@ impl fmt::Display for Forgotten {
                     known.node, known.term
                 )
             }
-            Forgotten::Log { held: Some(held), known } => {
+            RollbackLoss::Log { held: Some(held), known } => {
                 write!(f, "its log ends at entry {} of term {}, but ", held.index, held.leader.term)?;
                 write!(f, "it held entry {} of term {}", known.index, known.leader.term)
             }
-            Forgotten::Log { held: None, known } => write!(f, "its log is empty, but it held entry {}", known.index),
+            RollbackLoss::Log { held: None, known } => write!(f, "its log is empty, but it held entry {}", known.index),
         }
     }
 }
 
 /// What was lost, if a log that ends at `held` once reached `known`.
-pub(crate) fn log_lost(held: Option<Position>, known: Option<Position>) -> Option<Forgotten> {
+pub(crate) fn find_log_loss(held: Option<WatermarkPosition>, known: Option<WatermarkPosition>) -> Option<RollbackLoss> {
     let known = known?;
     let whole = held.is_some_and(|held| held >= known && held.index >= known.index);
-    (!whole).then_some(Forgotten::Log { held, known })
+    (!whole).then_some(RollbackLoss::Log { held, known })
 }
 
 /// What was lost, if a disk that holds the vote `held` once held `known`.
-pub(crate) fn vote_lost(held: Option<Ballot>, known: Option<Ballot>) -> Option<Forgotten> {
-    known.filter(|known| held < Some(*known)).map(|known| Forgotten::Vote { held, known })
+pub(crate) fn find_vote_loss(held: Option<Ballot>, known: Option<Ballot>) -> Option<RollbackLoss> {
+    known.filter(|known| held < Some(*known)).map(|known| RollbackLoss::Vote { held, known })
 }

@@ -2,8 +2,8 @@
 
 use crate::Ledger;
 use crate::machine::LoadFailed;
-use crate::raft::snapshot_sender::{CutFailed, Cutter, SnapshotSender};
-use crate::raft::store::Position;
+use crate::raft::snapshot_sender::{ChunkingFailed, SnapshotChunker, SnapshotSender};
+use crate::raft::store::StoredLogPosition;
 use claviger_core::name::Digest;
 use claviger_core::snapshot::{CHUNK_BYTES, SnapshotHeader};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// A pinned view of the state. Later writes do not change it. While it exists, the disk keeps the old versions of its data.
 pub struct SnapshotExport {
     header: SnapshotHeader,
-    cutter: Cutter,
+    chunker: SnapshotChunker,
 }
 
 impl SnapshotExport {
@@ -23,8 +23,8 @@ impl SnapshotExport {
     ///
     /// # Errors
     /// If the state cannot be read. The text is for the log.
-    pub fn part(&mut self) -> Result<Option<(Vec<u8>, Digest)>, String> {
-        self.cutter.part().map_err(|failed: CutFailed| failed.to_string())
+    pub fn next_part(&mut self) -> Result<Option<(Vec<u8>, Digest)>, String> {
+        self.chunker.next_part().map_err(|failed: ChunkingFailed| failed.to_string())
     }
 }
 
@@ -33,14 +33,14 @@ impl Ledger {
     ///
     /// # Errors
     /// If the state cannot be read. The text is for the log.
-    pub fn image(&self) -> Result<Option<SnapshotExport>, String> {
+    pub fn export_snapshot(&self) -> Result<Option<SnapshotExport>, String> {
         let view = self.view().0;
-        let told = |failed: LoadFailed| format!("{failed:?}");
-        let meta = Position::read(&*view.pin).map_err(told)?.meta();
-        let snapshot_sender = SnapshotSender::take(view, meta, CHUNK_BYTES).map_err(told)?.map(Arc::new);
+        let describe = |failed: LoadFailed| format!("{failed:?}");
+        let meta = StoredLogPosition::read(&*view.pinned_disk).map_err(describe)?.to_snapshot_meta();
+        let snapshot_sender = SnapshotSender::from_view(view, meta, CHUNK_BYTES).map_err(describe)?.map(Arc::new);
         Ok(snapshot_sender.map(|snapshot_sender| SnapshotExport {
             header: snapshot_sender.header().clone(),
-            cutter: snapshot_sender.cut(),
+            chunker: snapshot_sender.chunker_from_start(),
         }))
     }
 }

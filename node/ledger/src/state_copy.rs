@@ -5,12 +5,12 @@
 
 use crate::machine::LoadFailed;
 use bytes::Bytes;
-use claviger_env::disk::{Batch, Change, DiskFailed, Pair, Reading, Space};
+use claviger_env::disk::{Batch, DiskChange, DiskFailed, DiskReader, KeyValue, Space};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// In `Space::Raft`: how many snapshots have become the current state. Absent if there was none.
-const COUNT: &[u8] = b"bank";
+const SWITCH_COUNT_KEY: &[u8] = b"bank";
 /// Greater than every key of the tables, and than every key that a snapshot could contain.
 pub(crate) const AFTER_ALL_KEYS: [u8; 160] = [0xff; 160];
 
@@ -20,8 +20,8 @@ pub(crate) struct StateCopy(u64);
 
 impl StateCopy {
     /// The copy that is the current state on this disk.
-    pub fn current(disk: &dyn Reading) -> Result<StateCopy, LoadFailed> {
-        let Some(stored) = disk.read(Space::Raft, COUNT)? else { return Ok(StateCopy(0)) };
+    pub fn current(disk: &dyn DiskReader) -> Result<StateCopy, LoadFailed> {
+        let Some(stored) = disk.read(Space::Raft, SWITCH_COUNT_KEY)? else { return Ok(StateCopy(0)) };
         let count = stored[..].try_into().map_err(|_| LoadFailed::Damaged("which bank is the state"))?;
         Ok(StateCopy(u64::from_be_bytes(count)))
     }
@@ -32,19 +32,19 @@ impl StateCopy {
     }
 
     /// Makes this copy the current state, as a part of `batch`.
-    pub fn select(self, batch: &mut Batch) {
-        batch.put(Space::Raft, COUNT, self.0.to_be_bytes().to_vec());
+    pub fn make_current(self, batch: &mut Batch) {
+        batch.put(Space::Raft, SWITCH_COUNT_KEY, self.0.to_be_bytes().to_vec());
     }
 
     /// Deletes everything in this copy, as a part of `batch`.
     pub fn clear(self, batch: &mut Batch) {
-        for space in [self.space(Space::Records), self.space(Space::Machine)] {
+        for space in [self.map_space(Space::Records), self.map_space(Space::Machine)] {
             batch.delete_range(space, &[][..], &AFTER_ALL_KEYS[..]);
         }
     }
 
     /// The table that this copy uses for a space of the state machine. Other spaces stay the same.
-    pub fn space(self, space: Space) -> Space {
+    pub fn map_space(self, space: Space) -> Space {
         match (space, self.0 % 2) {
             (Space::Records, 1) => Space::RecordsOdd,
             (Space::Machine, 1) => Space::MachineOdd,
@@ -53,23 +53,23 @@ impl StateCopy {
     }
 
     /// Redirects a batch of the state machine to the tables of this copy.
-    pub fn place(self, batch: Batch) -> Batch {
+    pub fn redirect_batch(self, batch: Batch) -> Batch {
         let placed = |change| match change {
-            Change::Put(space, key, value) => Change::Put(self.space(space), key, value),
-            Change::Delete(space, key) => Change::Delete(self.space(space), key),
-            Change::DeleteRange(space, from, to) => Change::DeleteRange(self.space(space), from, to),
+            DiskChange::Put(space, key, value) => DiskChange::Put(self.map_space(space), key, value),
+            DiskChange::Delete(space, key) => DiskChange::Delete(self.map_space(space), key),
+            DiskChange::DeleteRange(space, from, to) => DiskChange::DeleteRange(self.map_space(space), from, to),
         };
         Batch(batch.0.into_iter().map(placed).collect())
     }
 
     /// Reads this copy from a disk, or from a view of it, by the state machine's spaces.
-    pub fn of(self, reading: Arc<dyn Reading>) -> CopyReader {
-        CopyReader { bank: self, reading }
+    pub fn reader(self, disk_reader: Arc<dyn DiskReader>) -> CopyReader {
+        CopyReader { state_copy: self, disk_reader }
     }
 
-    pub fn is_empty(self, disk: &dyn Reading) -> Result<bool, DiskFailed> {
+    pub fn is_empty(self, disk: &dyn DiskReader) -> Result<bool, DiskFailed> {
         for space in [Space::Records, Space::Machine] {
-            if !disk.scan(self.space(space), &[], None, 1)?.is_empty() {
+            if !disk.scan(self.map_space(space), &[], None, 1)?.is_empty() {
                 return Ok(false);
             }
         }
@@ -78,17 +78,17 @@ impl StateCopy {
 }
 
 pub(crate) struct CopyReader {
-    bank: StateCopy,
-    reading: Arc<dyn Reading>,
+    state_copy: StateCopy,
+    disk_reader: Arc<dyn DiskReader>,
 }
 
-impl Reading for CopyReader {
+impl DiskReader for CopyReader {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
-        self.reading.read(self.bank.space(space), key)
+        self.disk_reader.read(self.state_copy.map_space(space), key)
     }
 
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
-        self.reading.scan(self.bank.space(space), from, to, limit)
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
+        self.disk_reader.scan(self.state_copy.map_space(space), from, to, limit)
     }
 }
 
@@ -105,7 +105,7 @@ impl StateCopies {
     }
 
     /// Call this only when the disk already says that `to` is the current state.
-    pub fn switch(&self, to: StateCopy) {
+    pub fn set_current(&self, to: StateCopy) {
         self.0.store(to.0, Ordering::SeqCst);
     }
 }
@@ -115,26 +115,30 @@ mod tests {
     use super::*;
     use claviger_env::memory_disk::MemoryPairs;
 
-    fn record(value: &'static [u8]) -> Batch {
+    fn batch_with_record(value: &'static [u8]) -> Batch {
         let mut batch = Batch::default();
         batch.put(Space::Records, &b"key"[..], value).put(Space::Log, &b"key"[..], &b"entry"[..]);
         batch
     }
 
     #[test]
-    fn banks_take_turns_and_are_apart() {
+    fn state_copies_alternate_and_are_separate() {
         let mut disk = MemoryPairs::default();
         let old = StateCopy::current(&disk).unwrap();
         let new = old.next();
-        disk.apply(old.place(record(b"old")));
-        disk.apply(new.place(record(b"new")));
-        assert_eq!((new.next().space(Space::Records), old), (Space::Records, StateCopy(0)));
-        let read = |bank: StateCopy, disk: &MemoryPairs| {
-            bank.of(Arc::new(MemoryPairs(disk.0.clone()))).read(Space::Records, b"key").unwrap().map(|v| v.to_vec())
+        disk.apply(old.redirect_batch(batch_with_record(b"old")));
+        disk.apply(new.redirect_batch(batch_with_record(b"new")));
+        assert_eq!((new.next().map_space(Space::Records), old), (Space::Records, StateCopy(0)));
+        let read = |state_copy: StateCopy, disk: &MemoryPairs| {
+            state_copy
+                .reader(Arc::new(MemoryPairs(disk.0.clone())))
+                .read(Space::Records, b"key")
+                .unwrap()
+                .map(|v| v.to_vec())
         };
         assert_eq!((read(old, &disk), read(new, &disk)), (Some(b"old".to_vec()), Some(b"new".to_vec())));
         let mut switch = Batch::default();
-        new.select(&mut switch);
+        new.make_current(&mut switch);
         old.clear(&mut switch);
         disk.apply(switch);
         assert_eq!(StateCopy::current(&disk), Ok(new));

@@ -1,10 +1,10 @@
 //! Tests that need a whole ledger, but no cluster: one node on a disk in memory.
 
-use crate::machine::lineage_of;
-use crate::machine::tests::{genesis, init_txn, key};
+use crate::machine::compute_lineage;
+use crate::machine::tests::{init_txn, signing_key, test_genesis};
 use crate::{
-    Env, Fatal, Forgotten, Ledger, LedgerConfig, Observer, PinRefused, ProposeFailed, Revision, RolledBack,
-    StartFailed, Timings, TxnSigner,
+    AppliedPosition, DiskRollback, FatalError, Ledger, LedgerConfig, LedgerEnv, LedgerEventObserver, LedgerTimings,
+    PinRefused, ProposeFailed, RollbackLoss, StartFailed, TxnSigner,
 };
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::sign_batch;
@@ -13,130 +13,130 @@ use claviger_core::member_list::Genesis;
 use claviger_core::name::{NodeId, TxnId};
 use claviger_core::record::RecordKey;
 use claviger_core::time::UnixMs;
-use claviger_core::txn::{Batch, Effect, Outcome, Precondition, Put, SignedBatch, Txn};
+use claviger_core::txn::{Effect, Precondition, Put, SignedBatch, Txn, TxnBatch, TxnOutcome};
 use claviger_env::clock::Clock;
-use claviger_env::disk::{self, Disk, Reading, Space};
+use claviger_env::disk::{self, Disk, DiskReader, Space};
 use claviger_env::entropy::Entropy;
 use claviger_env::memory_disk::MemoryDisk;
 use claviger_env::runtime;
-use network::{Hub, Wire};
+use network::{LedgerTestNetwork, TestNetworkClient};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-mod alone;
-mod fuse;
+mod faulty_leader;
 mod leadership;
 mod network;
-mod parted;
-mod refused;
+mod power_cut_disk;
+mod recovery_mode;
 mod snapshots;
+mod split_brain;
 
 const LIMIT: Duration = Duration::from_secs(5);
 
-struct Stopwatch(runtime::Instant);
+struct FixedDateClock(runtime::Instant);
 
-impl Clock for Stopwatch {
+impl Clock for FixedDateClock {
     fn now(&self) -> UnixMs {
         UnixMs(1_000_000)
     }
-    fn awake_and_asleep(&self) -> Duration {
+    fn boottime(&self) -> Duration {
         runtime::now() - self.0
     }
 }
 
 /// Counts up. The first value is the id of the disk, which the genesis names.
-struct Counter(AtomicU8);
+struct IncrementingEntropy(AtomicU8);
 
-impl Entropy for Counter {
+impl Entropy for IncrementingEntropy {
     fn fill(&self, out: &mut [u8]) {
         out.fill(self.0.fetch_add(1, Ordering::Relaxed));
     }
 }
 
 #[derive(Default)]
-struct Told(Mutex<Vec<Fatal>>);
+struct FatalRecorder(Mutex<Vec<FatalError>>);
 
-impl Observer for Told {
-    fn applied(&self, _: &[RecordKey], _: &Revision) {}
-    fn replaced(&self, _: &Revision) {}
-    fn fatal(&self, why: &Fatal) {
+impl LedgerEventObserver for FatalRecorder {
+    fn on_records_changed(&self, _: &[RecordKey], _: &AppliedPosition) {}
+    fn on_snapshot_installed(&self, _: &AppliedPosition) {}
+    fn on_fatal_error(&self, why: &FatalError) {
         self.0.lock().push(why.clone());
     }
 }
 
-struct Keyring;
+struct TestSigner;
 
-impl TxnSigner for Keyring {
-    fn sign(&self, batch: Batch) -> Option<SignedBatch> {
-        Some(sign_batch(&key(100), batch))
+impl TxnSigner for TestSigner {
+    fn sign(&self, batch: TxnBatch) -> Option<SignedBatch> {
+        Some(sign_batch(&signing_key(100), batch))
     }
 }
 
 /// The parts of a node that survive a restart.
-struct Rig {
+struct LedgerRig {
     node: NodeId,
     disk: Arc<MemoryDisk>,
-    entropy: Arc<Counter>,
-    told: Arc<Told>,
-    timings: Timings,
-    hub: Arc<Hub>,
+    entropy: Arc<IncrementingEntropy>,
+    fatals: Arc<FatalRecorder>,
+    timings: LedgerTimings,
+    network: Arc<LedgerTestNetwork>,
     /// The nodes in its configuration.
     configured: BTreeSet<u8>,
 }
 
-impl Rig {
-    fn new() -> Rig {
-        Rig::timed(Timings { snapshot_chunk_bytes: 150, ..Timings::default() })
+impl LedgerRig {
+    fn new() -> LedgerRig {
+        LedgerRig::with_timings(LedgerTimings { snapshot_chunk_bytes: 150, ..LedgerTimings::default() })
     }
 
-    fn timed(timings: Timings) -> Rig {
-        let (disk, told, entropy) = (Arc::default(), Arc::default(), Arc::new(Counter(AtomicU8::new(1))));
-        Rig { node: NodeId(1), disk, entropy, told, timings, hub: Arc::default(), configured: [1].into() }
+    fn with_timings(timings: LedgerTimings) -> LedgerRig {
+        let (disk, fatals, entropy) = (Arc::default(), Arc::default(), Arc::new(IncrementingEntropy(AtomicU8::new(1))));
+        LedgerRig { node: NodeId(1), disk, entropy, fatals, timings, network: Arc::default(), configured: [1].into() }
     }
 
-    fn numbered(n: u8) -> Rig {
-        Rig {
+    fn for_node(n: u8) -> LedgerRig {
+        LedgerRig {
             node: NodeId(n.into()),
-            entropy: Arc::new(Counter(AtomicU8::new(n))),
+            entropy: Arc::new(IncrementingEntropy(AtomicU8::new(n))),
             configured: [n].into(),
-            ..Rig::new()
+            ..LedgerRig::new()
         }
     }
 
     async fn start(&self) -> Ledger {
         let ledger = self.try_start().await.unwrap();
-        ledger.set_txn_signer(Some(Arc::new(Keyring)));
+        ledger.set_txn_signer(Some(Arc::new(TestSigner)));
         ledger
     }
 
     async fn try_start(&self) -> Result<Ledger, StartFailed> {
-        self.start_on(self.disk.clone()).await
+        self.start_on_disk(self.disk.clone()).await
     }
 
-    async fn start_on(&self, disk: Arc<dyn Disk>) -> Result<Ledger, StartFailed> {
+    async fn start_on_disk(&self, disk: Arc<dyn Disk>) -> Result<Ledger, StartFailed> {
         let config = LedgerConfig {
             node: self.node,
-            cluster: genesis().cluster,
+            cluster: test_genesis().cluster,
             addresses: self.configured.iter().map(|n| (NodeId((*n).into()), n.to_string())).collect(),
             timings: self.timings,
             feature_level: FeatureLevel::SUPPORTED,
         };
-        let env = Env {
+        let env = LedgerEnv {
             disk,
-            network: Arc::new(Wire(self.hub.clone(), self.node.0 as u8)),
-            clock: Arc::new(Stopwatch(runtime::now())),
+            network: Arc::new(TestNetworkClient(self.network.clone(), self.node.0 as u8)),
+            clock: Arc::new(FixedDateClock(runtime::now())),
             entropy: self.entropy.clone(),
         };
-        Ledger::start(config, env, self.told.clone()).await
+        Ledger::start(config, env, self.fatals.clone()).await
     }
 
-    async fn founded(&self) -> Ledger {
+    async fn start_initialized(&self) -> Ledger {
         let ledger = self.start().await;
-        begun(&ledger).await;
-        assert_eq!(found(&ledger).await, Ok(Outcome::Accepted(1)));
+        pin_genesis_and_initialize_raft(&ledger).await;
+        assert_eq!(propose_init(&ledger).await, Ok(TxnOutcome::Accepted(1)));
         ledger
     }
 
@@ -146,28 +146,29 @@ impl Rig {
         self.start().await
     }
 
-    fn fatal(&self) -> Vec<Fatal> {
-        self.told.0.lock().clone()
+    fn fatal_errors(&self) -> Vec<FatalError> {
+        self.fatals.0.lock().clone()
     }
 }
 
-async fn begun(ledger: &Ledger) {
-    ledger.pin_genesis(&genesis()).await.unwrap();
-    ledger.initialize(&BTreeSet::from([NodeId(1)])).await.unwrap();
+async fn pin_genesis_and_initialize_raft(ledger: &Ledger) {
+    ledger.pin_genesis(&test_genesis()).await.unwrap();
+    ledger.initialize_raft(&BTreeSet::from([NodeId(1)])).await.unwrap();
 }
 
-async fn found(ledger: &Ledger) -> Result<Outcome, ProposeFailed> {
-    let txns = vec![init_txn(&key(1))];
-    let batch = Batch { lineage: lineage_of(&genesis()), generation: 1, author: NodeId(1), signer: 1, txns };
-    ledger.propose_signed(sign_batch(&key(100), batch), LIMIT).await
+async fn propose_init(ledger: &Ledger) -> Result<TxnOutcome, ProposeFailed> {
+    let txns = vec![init_txn(&signing_key(1))];
+    let batch =
+        TxnBatch { lineage: compute_lineage(&test_genesis()), generation: 1, author: NodeId(1), signer: 1, txns };
+    ledger.propose_signed(sign_batch(&signing_key(100), batch), LIMIT).await
 }
 
-fn idle(ledger: &Ledger, id: u8) -> Txn {
-    let revision = ledger.revision();
+fn empty_txn(ledger: &Ledger, id: u8) -> Txn {
+    let position = ledger.applied_position();
     Txn {
         id: TxnId([id; 16]),
-        txn_count: revision.txn_count,
-        decided_at: revision.cluster_time,
+        txn_count: position.txn_count,
+        decided_at: position.cluster_time,
         preconditions: vec![],
         puts: vec![],
         deletes: vec![],
@@ -175,19 +176,19 @@ fn idle(ledger: &Ledger, id: u8) -> Txn {
     }
 }
 
-pub(crate) fn simulate(future: impl Future<Output = ()>) {
+pub(crate) fn run_with_paused_time(future: impl Future<Output = ()>) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).build().unwrap().block_on(future);
 }
 
 #[test]
-fn who_led_and_starts_again_leads_by_another_vote() {
-    simulate(async {
+fn restarted_leader_leads_in_a_new_term() {
+    run_with_paused_time(async {
         // Read index rounds rely on this: a leader knows what it has told others only until it restarts.
-        let rig = Rig::new();
+        let rig = LedgerRig::new();
         let ledger = rig.start().await;
-        begun(&ledger).await;
-        assert_eq!(found(&ledger).await, Ok(Outcome::Accepted(1)));
+        pin_genesis_and_initialize_raft(&ledger).await;
+        assert_eq!(propose_init(&ledger).await, Ok(TxnOutcome::Accepted(1)));
         let before = ledger.status().term;
         let ledger = rig.restart(ledger).await;
         ledger.read_index(LIMIT).await.unwrap();
@@ -196,11 +197,11 @@ fn who_led_and_starts_again_leads_by_another_vote() {
 }
 
 #[test]
-fn one_of_two_founders_is_pinned_and_memory_and_disk_agree() {
-    simulate(async {
-        let rig = Rig::new();
+fn only_one_of_two_concurrent_geneses_is_pinned_and_stored() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
         let ledger = rig.start().await;
-        let (one, two) = (genesis(), Genesis { nonce: [8; 32], ..genesis() });
+        let (one, two) = (test_genesis(), Genesis { nonce: [8; 32], ..test_genesis() });
         let (first, second) = futures_util::join!(ledger.pin_genesis(&one), ledger.pin_genesis(&two));
         assert_eq!((first.is_ok(), second), (true, Err(PinRefused::OtherGenesis)));
         assert_eq!(ledger.genesis(), Some(one.clone()));
@@ -209,149 +210,149 @@ fn one_of_two_founders_is_pinned_and_memory_and_disk_agree() {
 }
 
 #[test]
-fn an_init_that_came_to_nothing_is_abandoned_after_raft_began() {
-    simulate(async {
-        let rig = Rig::new();
+fn unfinished_init_can_be_abandoned_after_raft_began() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
         let ledger = rig.start().await;
-        begun(&ledger).await;
+        pin_genesis_and_initialize_raft(&ledger).await;
         runtime::sleep(LIMIT).await;
         assert!(ledger.status().last_log_index >= 1, "membership and a leader's blank entry are there");
-        assert!(!ledger.init_begun());
+        assert!(!ledger.has_init_begun());
         assert_eq!(ledger.abandon_genesis().await, Ok(()));
-        assert_eq!(rig.fatal(), [Fatal::Abandoned]);
+        assert_eq!(rig.fatal_errors(), [FatalError::Abandoned]);
         assert_eq!(ledger.genesis(), None);
-        assert_eq!(ledger.pin_genesis(&genesis()).await, Err(PinRefused::Begun), "not before the next start");
+        assert_eq!(ledger.pin_genesis(&test_genesis()).await, Err(PinRefused::InitBegun), "not before the next start");
         let disk = ledger.disk_id();
         let ledger = rig.restart(ledger).await;
         assert_eq!((ledger.genesis(), ledger.disk_id(), ledger.incarnation()), (None, disk, 2));
         for space in [Space::Log, Space::Raft, Space::Records, Space::Machine] {
             assert_eq!(rig.disk.scan(space, &[], None, 9), Ok(vec![]), "{space:?}");
         }
-        begun(&ledger).await;
-        assert_eq!(found(&ledger).await, Ok(Outcome::Accepted(1)));
-        assert!(ledger.init_begun());
-        assert_eq!(ledger.abandon_genesis().await, Err(PinRefused::Begun));
+        pin_genesis_and_initialize_raft(&ledger).await;
+        assert_eq!(propose_init(&ledger).await, Ok(TxnOutcome::Accepted(1)));
+        assert!(ledger.has_init_begun());
+        assert_eq!(ledger.abandon_genesis().await, Err(PinRefused::InitBegun));
         let ledger = rig.restart(ledger).await;
-        assert!(ledger.init_begun());
-        assert_eq!(ledger.read_index(LIMIT).await.unwrap().sequence, 1, "a refusal does no harm");
-        assert_eq!(rig.fatal(), [Fatal::Abandoned]);
+        assert!(ledger.has_init_begun());
+        assert_eq!(ledger.read_index(LIMIT).await.unwrap().revision, 1, "a refusal does no harm");
+        assert_eq!(rig.fatal_errors(), [FatalError::Abandoned]);
     });
 }
 
 #[test]
-fn what_old_keys_open_leaves_the_log_after_a_header_and_once() {
-    simulate(async {
+fn log_is_purged_once_after_a_new_config_to_remove_old_keys() {
+    run_with_paused_time(async {
         /// Runs for ten minutes, with one change in each.
-        async fn goes_on(ledger: &Ledger, from: u8) {
+        async fn run_for_ten_minutes(ledger: &Ledger, from: u8) {
             for id in from..from + 10 {
                 runtime::sleep(Duration::from_secs(60)).await;
-                ledger.propose(idle(ledger, id), LIMIT).await.unwrap();
+                ledger.propose(empty_txn(ledger, id), LIMIT).await.unwrap();
             }
         }
-        let rig = Rig::new();
-        let ledger = rig.founded().await;
-        let founding = ledger.revision().index;
-        assert!(ledger.metrics().purged_index < founding);
-        goes_on(&ledger, 10).await;
+        let rig = LedgerRig::new();
+        let ledger = rig.start_initialized().await;
+        let init_index = ledger.applied_position().index;
+        assert!(ledger.metrics().purged_index < init_index);
+        run_for_ten_minutes(&ledger, 10).await;
         let purged = ledger.metrics().purged_index;
-        assert!(purged >= founding, "{purged} before {founding}");
+        assert!(purged >= init_index, "{purged} before {init_index}");
         let ledger = rig.restart(ledger).await;
-        goes_on(&ledger, 20).await;
+        run_for_ten_minutes(&ledger, 20).await;
         assert_eq!(ledger.metrics().purged_index, purged, "there was no further config");
-        assert_eq!(rig.fatal(), []);
+        assert_eq!(rig.fatal_errors(), []);
     });
 }
 
 #[test]
-fn an_init_is_not_taken_while_it_is_abandoned() {
-    simulate(async {
-        let rig = Rig::new();
+fn init_fails_while_the_genesis_is_being_abandoned() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
         let ledger = rig.start().await;
-        begun(&ledger).await;
+        pin_genesis_and_initialize_raft(&ledger).await;
         runtime::sleep(LIMIT).await;
-        let (abandoned, founded) = futures_util::join!(ledger.abandon_genesis(), found(&ledger));
+        let (abandoned, initialized) = futures_util::join!(ledger.abandon_genesis(), propose_init(&ledger));
         assert_eq!(abandoned, Ok(()));
-        assert!(founded.is_err(), "{founded:?}");
-        assert_eq!(rig.fatal(), [Fatal::Abandoned]);
-        assert!(!rig.restart(ledger).await.init_begun());
+        assert!(initialized.is_err(), "{initialized:?}");
+        assert_eq!(rig.fatal_errors(), [FatalError::Abandoned]);
+        assert!(!rig.restart(ledger).await.has_init_begun());
     });
 }
 
 #[test]
-fn a_genesis_is_forgotten_at_once_before_raft_begins() {
-    simulate(async {
-        let rig = Rig::new();
+fn genesis_is_unpinned_at_once_if_raft_has_not_begun() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
         let ledger = rig.start().await;
-        ledger.pin_genesis(&genesis()).await.unwrap();
+        ledger.pin_genesis(&test_genesis()).await.unwrap();
         assert_eq!(ledger.abandon_genesis().await, Ok(()));
         assert_eq!(ledger.abandon_genesis().await, Ok(()));
-        begun(&ledger).await;
-        assert_eq!(found(&ledger).await, Ok(Outcome::Accepted(1)));
-        assert_eq!(rig.fatal(), []);
+        pin_genesis_and_initialize_raft(&ledger).await;
+        assert_eq!(propose_init(&ledger).await, Ok(TxnOutcome::Accepted(1)));
+        assert_eq!(rig.fatal_errors(), []);
     });
 }
 
 #[test]
-fn a_revision_says_how_fresh_it_is_once_a_round_was_confirmed() {
-    simulate(async {
-        let rig = Rig::new();
-        let ledger = rig.founded().await;
+fn applied_position_reports_the_start_of_the_last_confirmed_round() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = rig.start_initialized().await;
         runtime::sleep(LIMIT).await;
-        assert_eq!((ledger.confirmed_at(), ledger.revision().started_at), (None, Duration::ZERO));
+        assert_eq!((ledger.last_confirmed_round_start(), ledger.applied_position().started_at), (None, Duration::ZERO));
         let first = ledger.read_index(LIMIT).await.unwrap();
         assert!(first.started_at >= LIMIT);
-        assert_eq!(ledger.confirmed_at(), Some(first.started_at));
-        assert_eq!(ledger.revision(), first);
+        assert_eq!(ledger.last_confirmed_round_start(), Some(first.started_at));
+        assert_eq!(ledger.applied_position(), first);
         runtime::sleep(LIMIT).await;
         let second = ledger.read_index(LIMIT).await.unwrap();
         assert!(second.started_at >= first.started_at + LIMIT);
-        assert_eq!(ledger.revision().started_at, second.started_at);
+        assert_eq!(ledger.applied_position().started_at, second.started_at);
     });
 }
 
 #[test]
-fn what_is_given_up_in_company_does_not_happen() {
-    simulate(async {
-        let rig = Rig::new();
-        let ledger = rig.founded().await;
+fn timed_out_txn_is_dropped_from_a_shared_batch() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = rig.start_initialized().await;
         let ledger = rig.restart(ledger).await;
         assert_eq!(ledger.status().leader, None);
-        let impatient = ledger.propose(idle(&ledger, 0xa1), Duration::from_millis(20));
-        let patient = ledger.propose(idle(&ledger, 0xa2), LIMIT);
+        let impatient = ledger.propose(empty_txn(&ledger, 0xa1), Duration::from_millis(20));
+        let patient = ledger.propose(empty_txn(&ledger, 0xa2), LIMIT);
         let (impatient, patient) = futures_util::join!(impatient, patient);
-        assert_eq!((impatient, patient), (Err(ProposeFailed::NoQuorum), Ok(Outcome::Accepted(2))));
-        assert_eq!(ledger.outcome(&TxnId([0xa1; 16])), None);
+        assert_eq!((impatient, patient), (Err(ProposeFailed::NoQuorum), Ok(TxnOutcome::Accepted(2))));
+        assert_eq!(ledger.txn_outcome(&TxnId([0xa1; 16])), None);
         assert_eq!(ledger.read_index(LIMIT).await.unwrap().txn_count, 2);
-        assert_eq!(ledger.proposer().kept(), (0, 0, 0));
+        assert_eq!(ledger.proposer().pending_counts(), (0, 0, 0));
     });
 }
 
 #[test]
-fn nothing_is_kept_for_a_proposer_that_is_gone() {
-    simulate(async {
-        let rig = Rig::new();
-        let ledger = rig.founded().await;
+fn dropped_proposals_leave_no_state_behind() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = rig.start_initialized().await;
         let ledger = rig.restart(ledger).await;
         let proposals = (0..20).map(|n| {
-            let (ledger, txn) = (ledger.clone(), idle(&ledger, 0xb0 + n));
+            let (ledger, txn) = (ledger.clone(), empty_txn(&ledger, 0xb0 + n));
             runtime::spawn(async move { ledger.propose(txn, LIMIT * 100).await })
         });
         let proposals: Vec<_> = proposals.collect();
         runtime::sleep(Duration::from_millis(10)).await;
-        assert_eq!((ledger.proposer().kept().2, ledger.status().leader), (20, None));
+        assert_eq!((ledger.proposer().pending_counts().2, ledger.status().leader), (20, None));
         proposals.iter().for_each(|proposal| proposal.abort());
         runtime::sleep(Duration::from_millis(100)).await;
-        assert_eq!(ledger.proposer().kept(), (0, 0, 0));
+        assert_eq!(ledger.proposer().pending_counts(), (0, 0, 0));
         assert_eq!(ledger.read_index(LIMIT).await.unwrap().txn_count, 1, "and nothing of it happens");
     });
 }
 
 /// How many of sixty log entries a node has kept.
-async fn kept_of_sixty(timings: Timings) -> usize {
-    let rig = Rig::timed(timings);
-    let ledger = rig.founded().await;
+async fn log_entries_kept_after_sixty_txns(timings: LedgerTimings) -> usize {
+    let rig = LedgerRig::with_timings(timings);
+    let ledger = rig.start_initialized().await;
     for id in 1..=60 {
-        ledger.propose(idle(&ledger, id), LIMIT).await.unwrap();
+        ledger.propose(empty_txn(&ledger, id), LIMIT).await.unwrap();
     }
     runtime::sleep(LIMIT).await;
     let kept = rig.disk.scan(Space::Log, &[], None, 100).unwrap().len();
@@ -361,24 +362,32 @@ async fn kept_of_sixty(timings: Timings) -> usize {
 }
 
 #[test]
-fn the_log_is_let_go_of_by_entries_or_by_bytes_whichever_comes_first() {
-    simulate(async {
-        let timings = Timings { snapshot_entries: 5, log_entries_kept: 10, ..Timings::default() };
-        let by_entries = kept_of_sixty(timings).await;
+fn log_is_purged_by_entries_or_by_bytes_whichever_comes_first() {
+    run_with_paused_time(async {
+        let timings = LedgerTimings { snapshot_entries: 5, log_entries_kept: 10, ..LedgerTimings::default() };
+        let by_entries = log_entries_kept_after_sixty_txns(timings).await;
         assert!((10..=17).contains(&by_entries), "{by_entries}");
-        let by_bytes = kept_of_sixty(Timings { log_entries_kept: 1_000, log_bytes_kept: 2_000, ..timings }).await;
+        let by_bytes = log_entries_kept_after_sixty_txns(LedgerTimings {
+            log_entries_kept: 1_000,
+            log_bytes_kept: 2_000,
+            ..timings
+        })
+        .await;
         assert!((2..=20).contains(&by_bytes), "{by_bytes}");
-        assert!(kept_of_sixty(Timings::default()).await > 60, "nothing is purged below the bounds");
+        assert!(
+            log_entries_kept_after_sixty_txns(LedgerTimings::default()).await > 60,
+            "nothing is purged below the bounds"
+        );
     });
 }
 
 #[test]
-fn a_log_with_a_hole_or_an_entry_in_another_place_is_not_opened() {
-    simulate(async {
-        let rig = Rig::new();
-        let ledger = rig.founded().await;
+fn start_fails_on_a_log_with_a_gap_or_a_misplaced_entry() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = rig.start_initialized().await;
         for id in 0..4 {
-            ledger.propose(idle(&ledger, 0xc0 + id), LIMIT).await.unwrap();
+            ledger.propose(empty_txn(&ledger, 0xc0 + id), LIMIT).await.unwrap();
         }
         ledger.shutdown().await;
         let entries = || rig.disk.scan(Space::Log, &[], None, 100).unwrap();
@@ -398,13 +407,13 @@ fn a_log_with_a_hole_or_an_entry_in_another_place_is_not_opened() {
 }
 
 #[test]
-fn tables_that_went_back_behind_their_watermark_are_not_opened() {
-    simulate(async {
-        let rig = Rig::new();
-        let ledger = rig.founded().await;
+fn start_fails_if_tables_are_older_than_their_watermark() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = rig.start_initialized().await;
         let then = rig.disk.pairs.lock().0.clone();
         for id in 0..4 {
-            ledger.propose(idle(&ledger, 0xd0 + id), LIMIT).await.unwrap();
+            ledger.propose(empty_txn(&ledger, 0xd0 + id), LIMIT).await.unwrap();
         }
         runtime::sleep(Duration::from_secs(1)).await;
         ledger.shutdown().await;
@@ -413,7 +422,7 @@ fn tables_that_went_back_behind_their_watermark_are_not_opened() {
         let before = rig.disk.pairs.lock().0.clone();
         let refused = rig.try_start().await.err();
         assert!(
-            matches!(refused, Some(StartFailed::RolledBack(RolledBack { lost: Forgotten::Log { .. }, .. }))),
+            matches!(refused, Some(StartFailed::RolledBack(DiskRollback { lost: RollbackLoss::Log { .. }, .. }))),
             "{refused:?}"
         );
         assert!(refused.unwrap().to_string().contains("went back in time: its log ends at entry"));
@@ -423,7 +432,7 @@ fn tables_that_went_back_behind_their_watermark_are_not_opened() {
         rig.disk.pairs.lock().0.remove(&(Space::Raft, "vote".into()));
         let refused = rig.try_start().await.err();
         assert!(
-            matches!(refused, Some(StartFailed::RolledBack(RolledBack { lost: Forgotten::Vote { .. }, .. }))),
+            matches!(refused, Some(StartFailed::RolledBack(DiskRollback { lost: RollbackLoss::Vote { .. }, .. }))),
             "{refused:?}"
         );
 
@@ -439,10 +448,10 @@ fn tables_that_went_back_behind_their_watermark_are_not_opened() {
 }
 
 #[test]
-fn tables_that_are_gone_are_named() {
-    simulate(async {
-        let rig = Rig::new();
-        rig.founded().await.shutdown().await;
+fn start_reports_missing_tables() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        rig.start_initialized().await.shutdown().await;
         rig.disk.pairs.lock().0.clear();
         let refused = rig.try_start().await.err().map(|why| why.to_string()).unwrap_or_default();
         assert!(refused.contains("its tables are missing"), "{refused}");
@@ -452,24 +461,24 @@ fn tables_that_are_gone_are_named() {
 
 #[test]
 fn refuses_a_feature_level_of_a_newer_release_and_names_it() {
-    simulate(async {
-        let rig = Rig::new();
-        let ledger = rig.founded().await;
-        let (newer, key) = (FeatureLevel(FeatureLevel::SUPPORTED.0 + 1), FeatureLevel::key());
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = rig.start_initialized().await;
+        let (newer, key) = (FeatureLevel(FeatureLevel::SUPPORTED.0 + 1), FeatureLevel::record_key());
         let raise = Txn {
             preconditions: vec![Precondition::Exact(key, 0)],
             puts: vec![Put { key, value: newer.to_bytes() }],
-            ..idle(&ledger, 1)
+            ..empty_txn(&ledger, 1)
         };
         assert!(ledger.propose(raise, LIMIT).await.is_err());
-        assert_eq!(rig.fatal(), [Fatal::NewerRelease(newer)]);
+        assert_eq!(rig.fatal_errors(), [FatalError::NewerRelease(newer)]);
         // Store the level as the newer release has stored it.
         let mut stored = disk::Batch::default();
         stored.put(Space::Records, key.to_array().to_vec(), [&2_u64.to_be_bytes()[..], &newer.to_bytes()].concat());
         rig.disk.write(stored).await.unwrap();
         let refused = rig.try_start().await.err().unwrap();
         assert!(
-            refused.is_for_people() && refused.to_string().contains("start the newer release that ran here before"),
+            refused.needs_operator() && refused.to_string().contains("start the newer release that ran here before"),
             "{refused}"
         );
         assert_eq!(refused, StartFailed::NewerRelease(newer));

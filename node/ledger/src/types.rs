@@ -1,6 +1,6 @@
 //! Types that the ledger and its callers share.
 
-use crate::RolledBack;
+use crate::DiskRollback;
 use claviger_core::audit::SignedHead;
 use claviger_core::cluster_config::SignedConfig;
 use claviger_core::feature_level::FeatureLevel;
@@ -9,7 +9,7 @@ use claviger_core::name::{DiskId, Lineage, NodeId, Segment, TxnId};
 use claviger_core::record::{RecordKey, Version};
 use claviger_core::snapshot::CHUNK_BYTES;
 use claviger_core::time::UnixMs;
-use claviger_core::txn::{Batch, Checkpoint, SignedBatch};
+use claviger_core::txn::{Checkpoint, SignedBatch, TxnBatch};
 use claviger_env::clock::Clock;
 use claviger_env::disk::{Disk, DiskFailed};
 use claviger_env::entropy::Entropy;
@@ -27,13 +27,13 @@ pub struct LedgerConfig {
     pub cluster: Segment,
     /// Peer addresses of all nodes, including this one.
     pub addresses: BTreeMap<NodeId, String>,
-    pub timings: Timings,
+    pub timings: LedgerTimings,
     /// The feature level that this node reports to its peers: [`FeatureLevel::SUPPORTED`], or less in tests of an upgrade.
     pub feature_level: FeatureLevel,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timings {
+pub struct LedgerTimings {
     pub heartbeat_ms: u64,
     /// A follower starts an election after a silence between this and `election_max_ms`.
     pub election_min_ms: u64,
@@ -57,9 +57,9 @@ pub struct Timings {
     pub old_keys_quiet_ms: u64,
 }
 
-impl Default for Timings {
+impl Default for LedgerTimings {
     fn default() -> Self {
-        Timings {
+        LedgerTimings {
             heartbeat_ms: 100,
             election_min_ms: 300,
             election_max_ms: 600,
@@ -77,7 +77,7 @@ impl Default for Timings {
 }
 
 #[derive(Clone)]
-pub struct Env {
+pub struct LedgerEnv {
     pub disk: Arc<dyn Disk>,
     pub network: Arc<dyn Network>,
     pub clock: Arc<dyn Clock>,
@@ -85,28 +85,28 @@ pub struct Env {
 }
 
 /// Receives events in log order, before waiting callers are woken. The methods must not block.
-pub trait Observer: Send + Sync + 'static {
+pub trait LedgerEventObserver: Send + Sync + 'static {
     /// These records were put or deleted: sorted, without duplicates. A view at this position is already available.
-    fn applied(&self, changed: &[RecordKey], revision: &Revision);
+    fn on_records_changed(&self, changed: &[RecordKey], position: &AppliedPosition);
 
     /// A snapshot was installed: any record may have changed.
-    fn replaced(&self, revision: &Revision);
+    fn on_snapshot_installed(&self, position: &AppliedPosition);
 
     /// The node must stop. Called at most once.
-    fn fatal(&self, why: &Fatal);
+    fn on_fatal_error(&self, error: &FatalError);
 }
 
 /// Signs batches while the keyring is open.
 pub trait TxnSigner: Send + Sync + 'static {
     /// Signs with the transaction key that the batch names. `None` if that key is not available.
-    fn sign(&self, batch: Batch) -> Option<SignedBatch>;
+    fn sign(&self, batch: TxnBatch) -> Option<SignedBatch>;
 }
 
 /// How much of the log a node has applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Revision {
+pub struct AppliedPosition {
     /// Number of the last accepted transaction.
-    pub sequence: Version,
+    pub revision: Version,
     /// Log index of the last applied entry.
     pub index: u64,
     /// Number of applied transactions, accepted or refused. A new transaction states the count at which it was decided.
@@ -121,7 +121,7 @@ pub struct Revision {
 
 /// A transaction with an unknown outcome: it may have been applied, or may still be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unknown {
+pub struct InDoubtTxn {
     pub id: TxnId,
     /// The `txn_count` at which it was decided.
     pub txn_count: u64,
@@ -130,11 +130,11 @@ pub struct Unknown {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeFailed {
     /// It may have been applied, or may still be. Propose the same transaction again, or cancel it.
-    Unknown(Unknown),
+    Unknown(InDoubtTxn),
     /// It was not applied and never will be: there was no leader in time.
     NoQuorum,
     /// It was not applied: this node is sealed, or there is no cluster yet.
-    NotAuthor,
+    CannotSign,
     /// It was not applied: it is larger than a batch may be.
     TooLarge,
     Stopped,
@@ -145,7 +145,7 @@ impl fmt::Display for ProposeFailed {
         f.write_str(match self {
             ProposeFailed::Unknown(_) => "the outcome is not known",
             ProposeFailed::NoQuorum => "no majority of the cluster could be reached",
-            ProposeFailed::NotAuthor => "this node is sealed",
+            ProposeFailed::CannotSign => "this node is sealed",
             ProposeFailed::TooLarge => "the transaction is too long",
             ProposeFailed::Stopped => "the ledger has stopped",
         })
@@ -156,7 +156,7 @@ impl std::error::Error for ProposeFailed {}
 
 /// Why a read or a wait failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unavailable {
+pub enum LedgerUnavailable {
     /// No leader was confirmed in time.
     NoQuorum,
     /// This node did not apply enough of the log in time.
@@ -164,17 +164,17 @@ pub enum Unavailable {
     Stopped,
 }
 
-impl fmt::Display for Unavailable {
+impl fmt::Display for LedgerUnavailable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Unavailable::NoQuorum => "no majority of the cluster could be reached",
-            Unavailable::Behind => "this node is behind",
-            Unavailable::Stopped => "the ledger has stopped",
+            LedgerUnavailable::NoQuorum => "no majority of the cluster could be reached",
+            LedgerUnavailable::Behind => "this node is behind",
+            LedgerUnavailable::Stopped => "the ledger has stopped",
         })
     }
 }
 
-impl std::error::Error for Unavailable {}
+impl std::error::Error for LedgerUnavailable {}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartFailed {
@@ -192,7 +192,7 @@ pub enum StartFailed {
     /// The data folder has a feature level that this release cannot read.
     NewerRelease(FeatureLevel),
     /// The data folder holds less than it once did.
-    RolledBack(RolledBack),
+    RolledBack(DiskRollback),
     /// The timings contradict each other.
     Config(String),
     Raft(String),
@@ -204,8 +204,8 @@ impl fmt::Display for StartFailed {
             StartFailed::Disk(failed) => failed.fmt(f),
             StartFailed::OtherNode { found } => write!(f, "the data folder belongs to node {found}"),
             StartFailed::OtherCluster { found } => write!(f, "the data folder belongs to cluster {found}"),
-            StartFailed::Damaged(what) => write!(f, "the data folder is damaged: {what}; {NEXT}"),
-            StartFailed::NewerRelease(found) => f.write_str(&newer_release(*found)),
+            StartFailed::Damaged(what) => write!(f, "the data folder is damaged: {what}; {DAMAGED_ADVICE}"),
+            StartFailed::NewerRelease(found) => f.write_str(&newer_release_message(*found)),
             StartFailed::RolledBack(what) => what.fmt(f),
             StartFailed::Config(why) => write!(f, "the Raft timings are not usable: {why}"),
             StartFailed::Raft(why) => write!(f, "Raft did not start: {why}"),
@@ -217,7 +217,7 @@ impl std::error::Error for StartFailed {}
 
 impl StartFailed {
     /// True if every restart fails in the same way until an operator has checked the disk, or which node it belongs to.
-    pub fn is_for_people(&self) -> bool {
+    pub fn needs_operator(&self) -> bool {
         match self {
             StartFailed::OtherNode { .. }
             | StartFailed::OtherCluster { .. }
@@ -239,7 +239,7 @@ pub enum PinRefused {
     /// Its member list does not have this node with this disk.
     NotMember,
     /// The log has begun: it holds a cluster init, or the genesis that it began with is being abandoned.
-    Begun,
+    InitBegun,
     Disk(DiskFailed),
 }
 
@@ -249,7 +249,7 @@ impl fmt::Display for PinRefused {
             PinRefused::OtherGenesis => f.write_str("another genesis is pinned on this node"),
             PinRefused::OtherCluster => f.write_str("the genesis is of another cluster than the configuration"),
             PinRefused::NotMember => f.write_str("the genesis does not list this node with this disk"),
-            PinRefused::Begun => f.write_str("the log has begun"),
+            PinRefused::InitBegun => f.write_str("the log has begun"),
             PinRefused::Disk(failed) => failed.fmt(f),
         }
     }
@@ -259,13 +259,13 @@ impl std::error::Error for PinRefused {}
 
 /// Proves the cluster's config to a holder of its lineage. `claviger_core::config_chain::ConfigChain::walk` verifies it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proof {
+pub struct ClusterProof {
     /// The lineage is the hash of this genesis.
-    pub founding: SignedGenesis,
+    pub signed_genesis: SignedGenesis,
     /// Every config of the chain.
-    pub links: Vec<SignedConfig>,
+    pub configs: Vec<SignedConfig>,
     /// The member list that the last config names.
-    pub roster: MemberList,
+    pub member_list: MemberList,
     /// The newest head of each node's audit log: what the cluster has done since its last config.
     pub audit_heads: Vec<SignedHead>,
 }
@@ -275,7 +275,7 @@ pub enum InitializeFailed {
     /// No genesis is pinned, or its member list lacks one of the voters.
     NotInitialized,
     /// Raft was initialized before.
-    Begun,
+    AlreadyInitialized,
     Stopped,
 }
 
@@ -283,7 +283,7 @@ impl fmt::Display for InitializeFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             InitializeFailed::NotInitialized => "no pinned genesis lists these voters",
-            InitializeFailed::Begun => "the cluster was initialised before",
+            InitializeFailed::AlreadyInitialized => "the cluster was initialised before",
             InitializeFailed::Stopped => "the ledger has stopped",
         })
     }
@@ -293,7 +293,7 @@ impl std::error::Error for InitializeFailed {}
 
 /// Why a node must stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fatal {
+pub enum FatalError {
     /// The disk failed. Writes are never retried.
     Disk(DiskFailed),
     /// This replica's state differs from a signed checkpoint.
@@ -318,7 +318,7 @@ pub enum Fatal {
     /// The cluster has a feature level that this release cannot read.
     NewerRelease(FeatureLevel),
     /// The disk holds less than other nodes know that it held.
-    RolledBack(RolledBack),
+    RolledBack(DiskRollback),
     /// Raft stopped by itself.
     Raft(String),
     /// The cluster init was abandoned after Raft had begun. The next start clears what Raft has written.
@@ -326,7 +326,7 @@ pub enum Fatal {
     /// The newest member list says that this node is retired.
     Retired,
     /// Custodians have given two nodes a mandate for the same generation. An operator must choose the cluster to keep.
-    Torn {
+    SplitBrain {
         /// The generation that was begun twice.
         generation: u64,
     },
@@ -341,69 +341,76 @@ pub enum Fatal {
     Mandated,
 }
 
-impl Fatal {
+impl FatalError {
     /// True if a restart would fail in the same way, or if an operator must decide something first.
-    pub fn is_for_people(&self) -> bool {
+    pub fn needs_operator(&self) -> bool {
         match self {
-            Fatal::Diverged { .. } | Fatal::Outvoted { .. } | Fatal::RolledBack(_) | Fatal::NewerRelease(_) => true,
-            Fatal::Retired | Fatal::Torn { .. } | Fatal::Forked { .. } | Fatal::Rehearsal | Fatal::Mandated => true,
-            Fatal::TruncatedApplied { .. } => true,
-            Fatal::Disk(_) | Fatal::Damaged(_) | Fatal::Raft(_) | Fatal::Abandoned => false,
+            FatalError::Diverged { .. }
+            | FatalError::Outvoted { .. }
+            | FatalError::RolledBack(_)
+            | FatalError::NewerRelease(_) => true,
+            FatalError::Retired
+            | FatalError::SplitBrain { .. }
+            | FatalError::Forked { .. }
+            | FatalError::Rehearsal
+            | FatalError::Mandated => true,
+            FatalError::TruncatedApplied { .. } => true,
+            FatalError::Disk(_) | FatalError::Damaged(_) | FatalError::Raft(_) | FatalError::Abandoned => false,
         }
     }
 }
 
-impl fmt::Display for Fatal {
+impl fmt::Display for FatalError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fatal::Disk(failed) => failed.fmt(f),
-            Fatal::Diverged { index, checkpoint } => {
+            FatalError::Disk(failed) => failed.fmt(f),
+            FatalError::Diverged { index, checkpoint } => {
                 write!(
                     f,
                     "this node's state differs from the cluster's as of entry {checkpoint}, as the checkpoint at entry \
                      {index} shows: replace its disk"
                 )
             }
-            Fatal::Outvoted { index } => write!(
+            FatalError::Outvoted { index } => write!(
                 f,
                 "this node's state differs from the cluster's as of entry {index}, as most nodes report: replace its \
                  disk"
             ),
-            Fatal::TruncatedApplied { index } => write!(f, "this node has applied changes that the cluster does not have, from log entry {index} on: keep its disk, and \
+            FatalError::TruncatedApplied { index } => write!(f, "this node has applied changes that the cluster does not have, from log entry {index} on: keep its disk, and \
                  replace the node (runbook lost-node)"),
-            Fatal::Damaged(what) => write!(f, "the data folder is damaged: {what}; {NEXT}"),
-            Fatal::NewerRelease(found) => f.write_str(&newer_release(*found)),
-            Fatal::RolledBack(what) => what.fmt(f),
-            Fatal::Raft(why) => write!(f, "Raft stopped: {why}"),
-            Fatal::Retired => f.write_str(
+            FatalError::Damaged(what) => write!(f, "the data folder is damaged: {what}; {DAMAGED_ADVICE}"),
+            FatalError::NewerRelease(found) => f.write_str(&newer_release_message(*found)),
+            FatalError::RolledBack(what) => what.fmt(f),
+            FatalError::Raft(why) => write!(f, "Raft stopped: {why}"),
+            FatalError::Retired => f.write_str(
                 "this node was removed from its cluster: switch it off; its disk and its number cannot be used again. If the \
                  cluster went on by a mandate, keep this disk: it may hold changes that no other node has",
             ),
-            Fatal::Torn { generation } => write!(
+            FatalError::SplitBrain { generation } => write!(
                 f,
                 "two nodes have each begun generation {generation} by a mandate of the custodians: keep one of the two \
                  clusters, and destroy the disks of the other"
             ),
-            Fatal::Forked { generation } => write!(
+            FatalError::Forked { generation } => write!(
                 f,
                 "generation {generation} was begun with old shares, which new ones had replaced: by a node that did \
                  not know of the new ones, or with stolen copies; keep one of the two clusters, and destroy the disks \
                  of the other"
             ),
-            Fatal::Rehearsal => f.write_str(
+            FatalError::Rehearsal => f.write_str(
                 "this node only rehearses a restore, and has reached the real cluster: destroy its disk, and rehearse on a \
                  host that reaches none of its nodes",
             ),
-            Fatal::Abandoned => f.write_str("the initialization was abandoned: start the node again"),
-            Fatal::Mandated => f.write_str("the custodians have given their mandate: start the node again"),
+            FatalError::Abandoned => f.write_str("the initialization was abandoned: start the node again"),
+            FatalError::Mandated => f.write_str("the custodians have given their mandate: start the node again"),
         }
     }
 }
 
-impl std::error::Error for Fatal {}
+impl std::error::Error for FatalError {}
 
 /// Tells an operator what to do if this release is too old.
-fn newer_release(found: FeatureLevel) -> String {
+fn newer_release_message(found: FeatureLevel) -> String {
     let own = FeatureLevel::SUPPORTED;
     format!(
         "the data folder has feature level {found}, but this release reads only levels up to {own}: start the newer \
@@ -412,30 +419,30 @@ fn newer_release(found: FeatureLevel) -> String {
 }
 
 /// Tells an operator what to do about a damaged data folder.
-const NEXT: &str = "do not repair it in place: replace the node";
+const DAMAGED_ADVICE: &str = "do not repair it in place: replace the node";
 
 /// Tells the observer once that the node must stop.
 #[derive(Clone)]
-pub(crate) struct Halt {
-    observer: Arc<dyn Observer>,
-    told: Arc<AtomicBool>,
+pub(crate) struct HaltHandle {
+    observer: Arc<dyn LedgerEventObserver>,
+    is_halted: Arc<AtomicBool>,
 }
 
-impl Halt {
-    pub fn new(observer: Arc<dyn Observer>) -> Halt {
-        Halt { observer, told: Arc::new(AtomicBool::new(false)) }
+impl HaltHandle {
+    pub fn new(observer: Arc<dyn LedgerEventObserver>) -> HaltHandle {
+        HaltHandle { observer, is_halted: Arc::new(AtomicBool::new(false)) }
     }
 
     /// Only the first call has an effect.
-    pub fn halt(&self, why: Fatal) {
-        if !self.told.swap(true, Ordering::SeqCst) {
+    pub fn halt(&self, why: FatalError) {
+        if !self.is_halted.swap(true, Ordering::SeqCst) {
             tracing::error!(%why, "the node cannot continue, and ends");
-            self.observer.fatal(&why);
+            self.observer.on_fatal_error(&why);
         }
     }
 
-    pub fn halted(&self) -> bool {
-        self.told.load(Ordering::SeqCst)
+    pub fn is_halted(&self) -> bool {
+        self.is_halted.load(Ordering::SeqCst)
     }
 }
 
@@ -450,7 +457,7 @@ pub enum RaftRole {
 }
 
 #[derive(Clone, Debug)]
-pub struct Status {
+pub struct LedgerStatus {
     pub node: NodeId,
     pub disk: DiskId,
     /// How often the node has started on this disk.
@@ -463,17 +470,17 @@ pub struct Status {
     pub role: RaftRole,
     pub last_log_index: u64,
     pub applied_index: u64,
-    pub revision: Revision,
+    pub position: AppliedPosition,
     /// Raft's members, and whether each of them votes.
     pub members: Vec<(NodeId, bool)>,
     /// Raft's voters: one set, or two during joint consensus. Each set needs a majority.
-    pub votes: Vec<BTreeSet<NodeId>>,
+    pub voter_sets: Vec<BTreeSet<NodeId>>,
     /// True during joint consensus.
-    pub moving: bool,
+    pub in_joint_consensus: bool,
     /// If this node leads: the log index up to which each node's log matches its own.
     pub matched: BTreeMap<NodeId, u64>,
     /// Length of the config chain that this node has applied.
-    pub links: u64,
+    pub config_chain_length: u64,
     /// Log index of the last snapshot that was installed from another node.
     pub installed_index: Option<u64>,
     /// Log index at which a checkpoint last confirmed this node's state.
@@ -483,7 +490,7 @@ pub struct Status {
     /// True if the node may be unsealed: its state is proven, or the other voters have confirmed it since.
     pub trusted: bool,
     /// True while the rollback check of a start is not complete. Until then the node neither votes nor follows.
-    pub asking: bool,
+    pub rollback_check_pending: bool,
     /// The state that this node would write as a checkpoint now.
     pub state: Option<Checkpoint>,
 }

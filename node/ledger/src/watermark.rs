@@ -6,12 +6,12 @@
 //! Only one watermark at a time is written and synced. So a crash can damage only the last one: if another one cannot
 //! be read, the file is damaged.
 
-use crate::rolled_back::{log_lost, vote_lost};
-use crate::{Forgotten, RolledBack, StartFailed};
+use crate::rolled_back::{find_log_loss, find_vote_loss};
+use crate::{DiskRollback, RollbackLoss, StartFailed};
 use claviger_core::codec::Canonical;
 use claviger_core::mutation;
 use claviger_core::name::DiskId;
-use claviger_core::watermark::{Ballot, DurableWatermark, MARK_BYTES, Position};
+use claviger_core::watermark::{Ballot, DurableWatermark, WATERMARK_BYTES, WatermarkPosition};
 use claviger_env::disk::{AppendFile, Disk, DiskFailed};
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -19,16 +19,16 @@ use tokio::sync::Mutex;
 /// Longest delay of the watermark of an append, in milliseconds, if the disk is not slower than that.
 pub(crate) const MARK_MS_MAX: u64 = 250;
 /// Length at which the other file is used for the next watermark, in bytes.
-const FILE_BYTES_MAX: usize = 600 * MARK_BYTES;
+const FILE_BYTES_MAX: usize = 600 * WATERMARK_BYTES;
 /// One file holds the watermarks. The other one exists only during the change from one to the other.
-const NAMES: [&str; 2] = ["mark-1", "mark-2"];
+const FILE_NAMES: [&str; 2] = ["mark-1", "mark-2"];
 
 /// The vote and the last log position of a watermark.
-pub(crate) type Reach = (Option<Ballot>, Option<Position>);
+pub(crate) type LogProgress = (Option<Ballot>, Option<WatermarkPosition>);
 
 /// How urgent a watermark is.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum WatermarkUrgency {
     /// The caller cannot continue without it.
     Now,
     /// If it cannot be written, a later one is enough.
@@ -37,8 +37,8 @@ pub(crate) enum Need {
 
 pub(crate) struct WatermarkWriter {
     disk: Arc<dyn Disk>,
-    found: Option<DurableWatermark>,
-    book: Mutex<WrittenMarks>,
+    last_before_start: Option<DurableWatermark>,
+    written_marks: Mutex<WrittenMarks>,
 }
 
 #[derive(Default)]
@@ -51,7 +51,7 @@ struct WrittenMarks {
 }
 
 struct WatermarkFile {
-    place: usize,
+    file_index: usize,
     file: Arc<dyn AppendFile>,
     /// Length of its complete watermarks, in bytes.
     length: usize,
@@ -60,114 +60,122 @@ struct WatermarkFile {
 impl WatermarkWriter {
     /// Reads the files, and writes nothing.
     pub fn open(disk: Arc<dyn Disk>) -> Result<WatermarkWriter, StartFailed> {
-        let names = disk.files().map_err(StartFailed::Disk)?;
+        let names = disk.list_files().map_err(StartFailed::Disk)?;
         let mut newest: Option<(DurableWatermark, WatermarkFile)> = None;
-        for (place, mine) in NAMES.iter().enumerate() {
+        for (file_index, mine) in FILE_NAMES.iter().enumerate() {
             if !names.iter().any(|name| name == mine) {
                 continue;
             }
-            let (mark, watermark_file) = read(&*disk, place)?;
+            let (mark, watermark_file) = read_watermark_file(&*disk, file_index)?;
             let number = newest.as_ref().map(|(mark, _)| mark.number);
             if let Some(mark) = mark.filter(|mark| Some(mark.number) > number) {
                 newest = Some((mark, watermark_file));
             }
         }
-        let (found, watermark_file) = newest.unzip();
+        let (last_before_start, watermark_file) = newest.unzip();
         Ok(WatermarkWriter {
             disk,
-            found,
-            book: Mutex::new(WrittenMarks { watermark_file, mark: found, synced: true }),
+            last_before_start,
+            written_marks: Mutex::new(WrittenMarks { watermark_file, mark: last_before_start, synced: true }),
         })
     }
 
     /// The last watermark from before this start.
-    pub fn found(&self) -> Option<DurableWatermark> {
-        self.found
+    pub fn last_before_start(&self) -> Option<DurableWatermark> {
+        self.last_before_start
     }
 
     /// Creates the file, or removes an incomplete watermark at its end. `blank`: the tables are new, or are about to be cleared.
-    pub async fn prepare(&self, disk: DiskId, blank: bool) -> Result<(), DiskFailed> {
-        let mut book = self.book.lock().await;
-        match &book.watermark_file {
-            Some(watermark_file) => watermark_file.file.cut(watermark_file.length as u64)?,
-            None => book.watermark_file = Some(self.empty(0)?),
+    pub async fn prepare_file(&self, disk: DiskId, blank: bool) -> Result<(), DiskFailed> {
+        let mut written_marks = self.written_marks.lock().await;
+        match &written_marks.watermark_file {
+            Some(watermark_file) => watermark_file.file.truncate(watermark_file.length as u64)?,
+            None => written_marks.watermark_file = Some(self.create_empty_file(0)?),
         }
-        let other = NAMES[1 - book.watermark_file.as_ref().map_or(0, |watermark_file| watermark_file.place)];
-        if self.disk.files()?.iter().any(|name| name == other) {
-            self.disk.remove(other)?;
+        let other =
+            FILE_NAMES[1 - written_marks.watermark_file.as_ref().map_or(0, |watermark_file| watermark_file.file_index)];
+        if self.disk.list_files()?.iter().any(|name| name == other) {
+            self.disk.remove_file(other)?;
         }
         if blank {
-            self.add(&mut book, DurableWatermark::blank(disk))?;
+            self.append_watermark(&mut written_marks, DurableWatermark::blank(disk))?;
         }
-        self.settle(&mut book).await
+        self.sync_and_remove_old_file(&mut written_marks).await
     }
 
     /// Records the number of this node's start on the disk.
-    pub async fn begin(&self, incarnation: u64, reach: Reach) -> Result<(), DiskFailed> {
-        let mut book = self.book.lock().await;
-        if let Some(mark) = book.mark {
-            self.add(&mut book, DurableWatermark { incarnation, vote: reach.0, last: reach.1, ..mark })?;
+    pub async fn record_start(&self, incarnation: u64, progress: LogProgress) -> Result<(), DiskFailed> {
+        let mut written_marks = self.written_marks.lock().await;
+        if let Some(mark) = written_marks.mark {
+            self.append_watermark(
+                &mut written_marks,
+                DurableWatermark { incarnation, vote: progress.0, last: progress.1, ..mark },
+            )?;
         }
-        self.settle(&mut book).await
+        self.sync_and_remove_old_file(&mut written_marks).await
     }
 
     /// Writes how far log and vote are durable. Calls `progress` when it is this watermark's turn. Returns when the
     /// watermark is durable.
-    pub async fn record(&self, need: Need, reach: impl FnOnce() -> Reach + Send) -> Result<(), DiskFailed> {
-        let mut book = self.book.lock().await;
-        let Some(mark) = book.mark else { return Ok(()) };
-        let (vote, last) = reach();
+    pub async fn record_progress(
+        &self,
+        urgency: WatermarkUrgency,
+        progress: impl FnOnce() -> LogProgress + Send,
+    ) -> Result<(), DiskFailed> {
+        let mut written_marks = self.written_marks.lock().await;
+        let Some(mark) = written_marks.mark else { return Ok(()) };
+        let (vote, last) = progress();
         if (vote, last) != (mark.vote, mark.last) {
-            let written = self.add(&mut book, DurableWatermark { vote, last, ..mark });
-            match (written, need) {
+            let written = self.append_watermark(&mut written_marks, DurableWatermark { vote, last, ..mark });
+            match (written, urgency) {
                 (Ok(()), _) => {}
-                (Err(failed), Need::Now) => return Err(failed),
-                (Err(failed), Need::Soon) => {
+                (Err(failed), WatermarkUrgency::Now) => return Err(failed),
+                (Err(failed), WatermarkUrgency::Soon) => {
                     tracing::warn!(%failed, "the mark of the log could not be written yet");
                     return Ok(());
                 }
             }
         }
-        self.settle(&mut book).await
+        self.sync_and_remove_old_file(&mut written_marks).await
     }
 
-    fn add(&self, book: &mut WrittenMarks, mark: DurableWatermark) -> Result<(), DiskFailed> {
-        self.turn_over(book)?;
-        book.write(mark)
+    fn append_watermark(&self, written_marks: &mut WrittenMarks, mark: DurableWatermark) -> Result<(), DiskFailed> {
+        self.rotate_file_if_full(written_marks)?;
+        written_marks.write(mark)
     }
 
-    async fn settle(&self, book: &mut WrittenMarks) -> Result<(), DiskFailed> {
-        book.sync().await?;
-        self.drop_old(book)
+    async fn sync_and_remove_old_file(&self, written_marks: &mut WrittenMarks) -> Result<(), DiskFailed> {
+        written_marks.sync().await?;
+        self.remove_old_file(written_marks)
     }
 
     /// Changes to the other file if this one is long enough.
-    fn turn_over(&self, book: &mut WrittenMarks) -> Result<(), DiskFailed> {
+    fn rotate_file_if_full(&self, written_marks: &mut WrittenMarks) -> Result<(), DiskFailed> {
         let Some(watermark_file) =
-            book.watermark_file.as_ref().filter(|watermark_file| watermark_file.length >= FILE_BYTES_MAX)
+            written_marks.watermark_file.as_ref().filter(|watermark_file| watermark_file.length >= FILE_BYTES_MAX)
         else {
             return Ok(());
         };
-        book.watermark_file = Some(self.empty(1 - watermark_file.place)?);
+        written_marks.watermark_file = Some(self.create_empty_file(1 - watermark_file.file_index)?);
         Ok(())
     }
 
     /// Deletes the other file as soon as this one has a durable watermark.
-    fn drop_old(&self, book: &WrittenMarks) -> Result<(), DiskFailed> {
-        match &book.watermark_file {
-            Some(watermark_file) if watermark_file.length == MARK_BYTES => {
-                let old = NAMES[1 - watermark_file.place];
-                let there = self.disk.files()?.iter().any(|name| name == old);
-                if there { self.disk.remove(old) } else { Ok(()) }
+    fn remove_old_file(&self, written_marks: &WrittenMarks) -> Result<(), DiskFailed> {
+        match &written_marks.watermark_file {
+            Some(watermark_file) if watermark_file.length == WATERMARK_BYTES => {
+                let old = FILE_NAMES[1 - watermark_file.file_index];
+                let there = self.disk.list_files()?.iter().any(|name| name == old);
+                if there { self.disk.remove_file(old) } else { Ok(()) }
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    fn empty(&self, place: usize) -> Result<WatermarkFile, DiskFailed> {
-        let file = self.disk.open(NAMES[place])?;
-        file.cut(0)?;
-        Ok(WatermarkFile { place, file, length: 0 })
+    fn create_empty_file(&self, file_index: usize) -> Result<WatermarkFile, DiskFailed> {
+        let file = self.disk.open_file(FILE_NAMES[file_index])?;
+        file.truncate(0)?;
+        Ok(WatermarkFile { file_index, file, length: 0 })
     }
 }
 
@@ -177,7 +185,7 @@ impl WrittenMarks {
         let mark = DurableWatermark { number: self.mark.map_or(1, |last| last.number + 1), ..mark };
         if let Some(watermark_file) = &mut self.watermark_file {
             watermark_file.file.append(&mark.to_bytes())?;
-            watermark_file.length += MARK_BYTES;
+            watermark_file.length += WATERMARK_BYTES;
             (self.mark, self.synced) = (Some(mark), false);
         }
         Ok(())
@@ -193,10 +201,10 @@ impl WrittenMarks {
 }
 
 /// Compares what a start has found with the watermark. `disk`: the disk's id, and how often the node has started on it.
-pub(crate) fn compare(
+pub(crate) fn check_disk_against_watermark(
     disk: Option<(DiskId, u64)>,
     mark: Option<DurableWatermark>,
-    held: Reach,
+    held: LogProgress,
 ) -> Result<(), StartFailed> {
     if mutation!(MarkNotRead) {
         return Ok(());
@@ -211,25 +219,28 @@ pub(crate) fn compare(
         }
         (Some((_, starts)), Some(mark)) => (mark, starts),
     };
-    let start = (mark.incarnation > starts).then_some(Forgotten::Start { held: starts, known: mark.incarnation });
-    let lost = start.or(vote_lost(held.0, mark.vote)).or(log_lost(held.1, mark.last));
-    lost.map_or(Ok(()), |lost| Err(StartFailed::RolledBack(RolledBack { known_by: None, lost })))
+    let start = (mark.incarnation > starts).then_some(RollbackLoss::Start { held: starts, known: mark.incarnation });
+    let lost = start.or(find_vote_loss(held.0, mark.vote)).or(find_log_loss(held.1, mark.last));
+    lost.map_or(Ok(()), |lost| Err(StartFailed::RolledBack(DiskRollback { known_by: None, lost })))
 }
 
-fn read(disk: &dyn Disk, place: usize) -> Result<(Option<DurableWatermark>, WatermarkFile), StartFailed> {
-    let file = disk.open(NAMES[place]).map_err(StartFailed::Disk)?;
-    let bytes = file.read_at(0, FILE_BYTES_MAX + 2 * MARK_BYTES).map_err(StartFailed::Disk)?;
-    let (mark, whole) = last_of(&bytes).ok_or(StartFailed::Damaged("the marks of the log"))?;
-    Ok((mark, WatermarkFile { place, file, length: whole * MARK_BYTES }))
+fn read_watermark_file(
+    disk: &dyn Disk,
+    file_index: usize,
+) -> Result<(Option<DurableWatermark>, WatermarkFile), StartFailed> {
+    let file = disk.open_file(FILE_NAMES[file_index]).map_err(StartFailed::Disk)?;
+    let bytes = file.read_at(0, FILE_BYTES_MAX + 2 * WATERMARK_BYTES).map_err(StartFailed::Disk)?;
+    let (mark, whole) = parse_last_watermark(&bytes).ok_or(StartFailed::Damaged("the marks of the log"))?;
+    Ok((mark, WatermarkFile { file_index, file, length: whole * WATERMARK_BYTES }))
 }
 
 /// The last watermark, and how many there are. `None` if one is damaged: all except the last must be readable, with consecutive numbers.
-fn last_of(bytes: &[u8]) -> Option<(Option<DurableWatermark>, usize)> {
-    if bytes.len() > FILE_BYTES_MAX + MARK_BYTES {
+fn parse_last_watermark(bytes: &[u8]) -> Option<(Option<DurableWatermark>, usize)> {
+    if bytes.len() > FILE_BYTES_MAX + WATERMARK_BYTES {
         return None;
     }
     let (mut last, mut whole) = (None::<DurableWatermark>, 0);
-    for piece in bytes.chunks(MARK_BYTES) {
+    for piece in bytes.chunks(WATERMARK_BYTES) {
         let mark = DurableWatermark::from_bytes(piece).ok();
         let follows = |mark: &DurableWatermark| last.is_none_or(|last| last.number + 1 == mark.number);
         match mark.filter(follows) {
@@ -237,11 +248,11 @@ fn last_of(bytes: &[u8]) -> Option<(Option<DurableWatermark>, usize)> {
             None => break,
         }
     }
-    let torn = bytes.len() - whole * MARK_BYTES;
-    if torn > 0 && torn <= MARK_BYTES {
+    let torn = bytes.len() - whole * WATERMARK_BYTES;
+    if torn > 0 && torn <= WATERMARK_BYTES {
         tracing::warn!(torn, "the last mark of the log was written only in part, and is ignored");
     }
-    (torn <= MARK_BYTES).then_some((last, whole))
+    (torn <= WATERMARK_BYTES).then_some((last, whole))
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@
 //! | 2 | AES key wrap with padding (RFC 5649) of the SHA-256 of the context, a length byte and the secret |
 //! | 3 | as 1, but the device chose a nonce of another length than 12 bytes: a length byte comes before the nonce |
 
-use crate::token::{Done, SessionFailed, each_once};
-use claviger_core::crypto::{equal, sha256};
+use crate::token::{SessionFailed, SessionResult, join_distinct};
+use claviger_core::crypto::{constant_time_eq, sha256};
 use claviger_core::secret::SecretBytes;
-use claviger_env::entropy::{Entropy, fresh};
+use claviger_env::entropy::{Entropy, draw_fresh};
 use cryptoki::mechanism::aead::GcmParams;
 use cryptoki::mechanism::vendor_defined::{CKM_VENDOR_DEFINED, VendorDefinedMechanism};
 use cryptoki::mechanism::{Mechanism, MechanismType};
@@ -28,7 +28,7 @@ const TAG_BYTES: usize = 16;
 /// Who chooses the nonce of AES-GCM. A nonce must never repeat, so a device that does not return its nonce, or returns
 /// only zeroes, is not used.
 #[derive(Clone, Copy)]
-enum Nonce {
+enum NonceSource {
     /// We generate it. The device may still use another one, and return it.
     Given,
     /// The device writes it over 12 zeroes, and refuses other input: AWS CloudHSM; ProtectServer 3 in FIPS mode.
@@ -39,7 +39,7 @@ enum Nonce {
 
 #[derive(Clone, Copy)]
 enum Cipher {
-    Gcm(Nonce),
+    Gcm(NonceSource),
     KeyWrap(MechanismType),
 }
 
@@ -48,7 +48,7 @@ const LUNA_KWP: CK_MECHANISM_TYPE = CKM_VENDOR_DEFINED | 0x171;
 
 /// The mechanism numbers that devices use for RFC 5649. The standard one is 0x210B, since PKCS #11 v3.0. SoftHSM uses
 /// 0x210A, which means something else in other devices, so it comes last.
-fn key_wraps() -> [MechanismType; 3] {
+fn key_wrap_mechanisms() -> [MechanismType; 3] {
     let luna = MechanismType::new_vendor_defined(LUNA_KWP).expect("a vendor's number");
     [standard_key_wrap(), luna, MechanismType::AES_KEY_WRAP_PAD]
 }
@@ -60,7 +60,7 @@ fn standard_key_wrap() -> MechanismType {
 }
 
 /// A key that was tested: it has unlocked data that it had locked.
-pub(crate) struct Key {
+pub(crate) struct TokenKey {
     handle: ObjectHandle,
     cipher: Cipher,
     /// Locked test data. Unlocking it shows whether the key still works.
@@ -70,73 +70,79 @@ pub(crate) struct Key {
 /// Test data, and the context that it is locked with.
 const WITNESS: &[u8] = b"claviger/v1/hsm-witness";
 
-impl Key {
+impl TokenKey {
     /// Tries each cipher until one can unlock what it has locked.
-    pub fn tested(raw: &Raw, handle: ObjectHandle, entropy: &dyn Entropy) -> Done<Key> {
-        let secret = SecretBytes::take(sha256(&[WITNESS]).0.to_vec());
+    pub fn with_working_cipher(session: &Raw, handle: ObjectHandle, entropy: &dyn Entropy) -> SessionResult<TokenKey> {
+        let secret = SecretBytes::from_vec(sha256(&[WITNESS]).0.to_vec());
         let attempt = |cipher| {
-            let mut key = Key { handle, cipher, witness: Vec::new() };
-            key.witness = key.lock(raw, &secret, WITNESS, entropy)?;
-            key.probe(raw).map(|()| key)
+            let mut key = TokenKey { handle, cipher, witness: Vec::new() };
+            key.witness = key.lock(session, &secret, WITNESS, entropy)?;
+            key.probe(session).map(|()| key)
         };
-        let gcm = [Nonce::Given, Nonce::Overwritten, Nonce::Appended].map(Cipher::Gcm);
+        let gcm = [NonceSource::Given, NonceSource::Overwritten, NonceSource::Appended].map(Cipher::Gcm);
         let mut failures = Vec::new();
-        for cipher in gcm.into_iter().chain(key_wraps().map(Cipher::KeyWrap)) {
+        for cipher in gcm.into_iter().chain(key_wrap_mechanisms().map(Cipher::KeyWrap)) {
             match attempt(cipher) {
                 Ok(key) => return Ok(key),
-                Err(why) => failures.push(why.to_string()),
+                Err(error) => failures.push(error.to_string()),
             }
         }
-        Err(SessionFailed::Module(format!("the key cannot decrypt what it has encrypted: {}", each_once(failures))))
+        Err(SessionFailed::Module(format!("the key cannot decrypt what it has encrypted: {}", join_distinct(failures))))
     }
 
     /// Checks that the key still works, by unlocking the witness.
-    pub fn probe(&self, raw: &Raw) -> Done<()> {
-        let unlocked = self.unlock(raw, &self.witness, WITNESS)?;
-        let same = equal(unlocked.expose(), &sha256(&[WITNESS]).0);
+    pub fn probe(&self, session: &Raw) -> SessionResult<()> {
+        let unlocked = self.unlock(session, &self.witness, WITNESS)?;
+        let same = constant_time_eq(unlocked.expose(), &sha256(&[WITNESS]).0);
         same.then_some(())
             .ok_or_else(|| SessionFailed::Module("it decrypts to other data than it has encrypted".into()))
     }
 
-    pub fn lock(&self, raw: &Raw, secret: &SecretBytes, context: &[u8], entropy: &dyn Entropy) -> Done<Vec<u8>> {
+    pub fn lock(
+        &self,
+        session: &Raw,
+        secret: &SecretBytes,
+        context: &[u8],
+        entropy: &dyn Entropy,
+    ) -> SessionResult<Vec<u8>> {
         match self.cipher {
-            Cipher::Gcm(nonce) => self.encrypt(raw, nonce, secret, context, entropy),
-            Cipher::KeyWrap(mechanism) => self.wrap(raw, mechanism, secret, context),
+            Cipher::Gcm(nonce) => self.encrypt(session, nonce, secret, context, entropy),
+            Cipher::KeyWrap(mechanism) => self.wrap(session, mechanism, secret, context),
         }
     }
 
-    pub fn unlock(&self, raw: &Raw, locked: &[u8], context: &[u8]) -> Done<SecretBytes> {
-        let (how, rest) = locked.split_first().ok_or_else(foreign)?;
+    pub fn unlock(&self, session: &Raw, locked: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
+        let (how, rest) = locked.split_first().ok_or_else(other_mechanism_error)?;
         let (nonce_bytes, rest) = match *how {
             GCM => (NONCE_BYTES, rest),
             GCM_OTHER_NONCE => {
-                rest.split_first().map(|(bytes, rest)| (usize::from(*bytes), rest)).ok_or_else(foreign)?
+                rest.split_first().map(|(bytes, rest)| (usize::from(*bytes), rest)).ok_or_else(other_mechanism_error)?
             }
-            KEY_WRAP => return self.unwrap(raw, rest, context),
-            _ => return Err(foreign()),
+            KEY_WRAP => return self.unwrap(session, rest, context),
+            _ => return Err(other_mechanism_error()),
         };
-        let (nonce, sealed) = rest.split_at_checked(nonce_bytes).ok_or_else(foreign)?;
+        let (nonce, sealed) = rest.split_at_checked(nonce_bytes).ok_or_else(other_mechanism_error)?;
         let mut nonce = nonce.to_vec();
         let mechanism = Mechanism::AesGcm(GcmParams::new(&mut nonce, context, tag_bits().into())?);
-        Ok(SecretBytes::take(raw.decrypt(&mechanism, self.handle, sealed)?))
+        Ok(SecretBytes::from_vec(session.decrypt(&mechanism, self.handle, sealed)?))
     }
 
     fn encrypt(
         &self,
-        raw: &Raw,
-        from: Nonce,
+        session: &Raw,
+        from: NonceSource,
         secret: &SecretBytes,
         context: &[u8],
         entropy: &dyn Entropy,
-    ) -> Done<Vec<u8>> {
-        let mut nonce = if let Nonce::Given = from { fresh(entropy).spend() } else { [0; NONCE_BYTES] };
-        let mut sealed = if let Nonce::Appended = from {
-            let params = without_nonce(context)?;
+    ) -> SessionResult<Vec<u8>> {
+        let mut nonce = if let NonceSource::Given = from { draw_fresh(entropy).into_bytes() } else { [0; NONCE_BYTES] };
+        let mut sealed = if let NonceSource::Appended = from {
+            let params = gcm_params_without_nonce(context)?;
             let mechanism = VendorDefinedMechanism::new(MechanismType::AES_GCM, Some(&params));
-            raw.encrypt(&Mechanism::VendorDefined(mechanism), self.handle, secret.expose())?
+            session.encrypt(&Mechanism::VendorDefined(mechanism), self.handle, secret.expose())?
         } else {
             let mechanism = Mechanism::AesGcm(GcmParams::new(&mut nonce, context, tag_bits().into())?);
-            raw.encrypt(&mechanism, self.handle, secret.expose())?
+            session.encrypt(&mechanism, self.handle, secret.expose())?
         };
         // ProtectServer appends the nonce even if we chose it.
         let appended = sealed.split_off(sealed.len().min(secret.size_bytes() + TAG_BYTES));
@@ -149,47 +155,64 @@ impl Key {
         Ok([&head, nonce, &sealed].concat())
     }
 
-    fn wrap(&self, raw: &Raw, by: MechanismType, secret: &SecretBytes, context: &[u8]) -> Done<Vec<u8>> {
+    fn wrap(
+        &self,
+        session: &Raw,
+        mechanism: MechanismType,
+        secret: &SecretBytes,
+        context: &[u8],
+    ) -> SessionResult<Vec<u8>> {
         let length = u8::try_from(secret.size_bytes()).map_err(|_| SessionFailed::Module("it is too long".into()))?;
-        let mut template = passing();
+        let mut template = temporary_secret_template();
         template.push(Attribute::Value([&sha256(&[context]).0[..], &[length], secret.expose()].concat()));
-        let object = raw.create_object(&template);
-        wipe(template);
+        let object = session.create_object(&template);
+        zeroize_template(template);
         let object = object?;
-        let wrapped = raw.wrap_key(&without_parameter(by), self.handle, object);
-        raw.destroy_object(object)?;
+        let wrapped = session.wrap_key(&mechanism_without_parameter(mechanism), self.handle, object);
+        session.destroy_object(object)?;
         Ok([&[KEY_WRAP], &wrapped?[..]].concat())
     }
 
     /// Unwraps with any of the mechanism numbers: an earlier release used that of SoftHSM with all devices.
-    fn unwrap(&self, raw: &Raw, wrapped: &[u8], context: &[u8]) -> Done<SecretBytes> {
+    fn unwrap(&self, session: &Raw, wrapped: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
         let own = if let Cipher::KeyWrap(own) = self.cipher { Some(own) } else { None };
-        let mut failure = foreign();
-        for by in own.into_iter().chain(key_wraps()) {
-            match self.unwrap_by(raw, by, wrapped, context) {
+        let mut failure = other_mechanism_error();
+        for mechanism in own.into_iter().chain(key_wrap_mechanisms()) {
+            match self.unwrap_with_mechanism(session, mechanism, wrapped, context) {
                 Ok(Some(secret)) => return Ok(secret),
-                Ok(None) => failure = foreign(),
-                Err(why) => failure = why,
+                Ok(None) => failure = other_mechanism_error(),
+                Err(error) => failure = error,
             }
         }
         Err(failure)
     }
 
     /// Some modules do not remove the padding, so the length byte says where the secret ends.
-    fn unwrap_by(&self, raw: &Raw, by: MechanismType, wrapped: &[u8], context: &[u8]) -> Done<Option<SecretBytes>> {
-        let object = raw.unwrap_key(&without_parameter(by), self.handle, wrapped, &passing())?;
-        let read = raw.get_attributes(object, &[AttributeType::Value]);
-        raw.destroy_object(object)?;
+    fn unwrap_with_mechanism(
+        &self,
+        session: &Raw,
+        mechanism: MechanismType,
+        wrapped: &[u8],
+        context: &[u8],
+    ) -> SessionResult<Option<SecretBytes>> {
+        let object = session.unwrap_key(
+            &mechanism_without_parameter(mechanism),
+            self.handle,
+            wrapped,
+            &temporary_secret_template(),
+        )?;
+        let read = session.get_attributes(object, &[AttributeType::Value]);
+        session.destroy_object(object)?;
         let Some(Attribute::Value(bound)) = read?.pop() else { return Ok(None) };
-        let bound = SecretBytes::take(bound);
+        let bound = SecretBytes::from_vec(bound);
         let rest = bound.expose().strip_prefix(&sha256(&[context]).0[..]);
         let secret =
             rest.and_then(|rest| rest.split_first()).and_then(|(length, rest)| rest.get(..usize::from(*length)));
-        Ok(secret.map(|secret| SecretBytes::take(secret.to_vec())))
+        Ok(secret.map(|secret| SecretBytes::from_vec(secret.to_vec())))
     }
 }
 
-fn foreign() -> SessionFailed {
+fn other_mechanism_error() -> SessionFailed {
     SessionFailed::Module("it was encrypted with another mechanism".into())
 }
 
@@ -199,25 +222,25 @@ fn tag_bits() -> u64 {
 }
 
 /// For devices that accept no nonce: cryptoki's own type always has one.
-fn without_nonce(context: &[u8]) -> Done<CK_GCM_PARAMS> {
+fn gcm_params_without_nonce(context: &[u8]) -> SessionResult<CK_GCM_PARAMS> {
     let length = context.len().try_into().map_err(|_| SessionFailed::Module("its context is too long".into()))?;
     let aad = context.as_ptr().cast_mut();
     Ok(CK_GCM_PARAMS { pIv: null_mut(), ulIvLen: 0, ulIvBits: 0, pAAD: aad, ulAADLen: length, ulTagBits: tag_bits() })
 }
 
-fn without_parameter(mechanism: MechanismType) -> Mechanism<'static> {
+fn mechanism_without_parameter(mechanism: MechanismType) -> Mechanism<'static> {
     Mechanism::VendorDefined(VendorDefinedMechanism::new::<()>(mechanism, None))
 }
 
 /// The attributes of a secret that is in the token only during one call.
-fn passing() -> Vec<Attribute> {
+fn temporary_secret_template() -> Vec<Attribute> {
     let mut template = vec![Attribute::Class(ObjectClass::SECRET_KEY), Attribute::KeyType(KeyType::GENERIC_SECRET)];
     template.extend([Attribute::Token(false), Attribute::Private(true)]);
     template.extend([Attribute::Sensitive(false), Attribute::Extractable(true)]);
     template
 }
 
-fn wipe(template: Vec<Attribute>) {
+fn zeroize_template(template: Vec<Attribute>) {
     for attribute in template {
         if let Attribute::Value(mut secret) = attribute {
             secret.zeroize();

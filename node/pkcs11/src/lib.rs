@@ -24,9 +24,9 @@ use token_worker::TokenWorker;
 use tokio::sync::oneshot;
 
 /// How long to wait for the module to finalize.
-const END_WAIT: Duration = Duration::from_secs(5);
+const FINALIZE_WAIT: Duration = Duration::from_secs(5);
 
-pub struct Settings {
+pub struct Pkcs11Settings {
     /// Path of the vendor's library.
     pub module: PathBuf,
     /// The label of the token with the key.
@@ -37,7 +37,7 @@ pub struct Settings {
     /// found.
     pub pin: Box<dyn Fn() -> Result<SecretBytes, String> + Send>,
     /// Called when the token has refused the PIN: a few wrong ones lock it.
-    pub refused: Box<dyn Fn() + Send>,
+    pub on_pin_refused: Box<dyn Fn() + Send>,
 }
 
 type Job = Box<dyn FnOnce(&mut TokenWorker) + Send>;
@@ -50,12 +50,12 @@ pub struct Pkcs11Hsm {
 
 impl Pkcs11Hsm {
     /// Starts the thread that calls the module. Does not call the module yet.
-    pub fn start(settings: Settings, entropy: Arc<dyn Entropy>) -> io::Result<Self> {
-        let (jobs, come) = mpsc::channel::<Job>();
+    pub fn start(settings: Pkcs11Settings, entropy: Arc<dyn Entropy>) -> io::Result<Self> {
+        let (jobs, incoming) = mpsc::channel::<Job>();
         let (end, ended) = mpsc::channel();
         let work = move || {
             let mut worker = TokenWorker::new(settings, entropy);
-            come.into_iter().for_each(|job| job(&mut worker));
+            incoming.into_iter().for_each(|job| job(&mut worker));
             drop(worker);
             drop(end);
         };
@@ -63,7 +63,7 @@ impl Pkcs11Hsm {
         Ok(Pkcs11Hsm { jobs: Some(jobs), ended: ended.into() })
     }
 
-    fn ask<T: Send + 'static>(
+    fn run_on_worker<T: Send + 'static>(
         &self,
         act: impl FnOnce(&mut TokenWorker) -> Result<T, HsmFailed> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, HsmFailed>> {
@@ -76,7 +76,7 @@ impl Pkcs11Hsm {
         };
         let sent = self.jobs.as_ref().is_some_and(|jobs| jobs.send(Box::new(job)).is_ok());
         Box::pin(async move {
-            let ended = || HsmFailed::Away("the thread that calls the module has ended".into());
+            let ended = || HsmFailed::Unavailable("the thread that calls the module has ended".into());
             if sent { done.await.unwrap_or_else(|_| Err(ended())) } else { Err(ended()) }
         })
     }
@@ -89,22 +89,22 @@ impl Drop for Pkcs11Hsm {
         self.jobs = None;
         if let Ok(ended) = self.ended.get_mut() {
             // Nothing is sent on this channel: it closes when the thread has ended.
-            let _ = ended.recv_timeout(END_WAIT);
+            let _ = ended.recv_timeout(FINALIZE_WAIT);
         }
     }
 }
 
 impl Hsm for Pkcs11Hsm {
     fn lock(&self, secret: SecretBytes, context: Vec<u8>) -> BoxFuture<'static, Result<Vec<u8>, HsmFailed>> {
-        self.ask(move |worker| worker.lock(&secret, &context))
+        self.run_on_worker(move |worker| worker.lock(&secret, &context))
     }
 
     fn unlock(&self, locked: Vec<u8>, context: Vec<u8>) -> BoxFuture<'static, Result<SecretBytes, HsmFailed>> {
-        self.ask(move |worker| worker.unlock(&locked, &context))
+        self.run_on_worker(move |worker| worker.unlock(&locked, &context))
     }
 
     fn probe(&self) -> BoxFuture<'static, Result<(), HsmFailed>> {
-        self.ask(TokenWorker::probe)
+        self.run_on_worker(TokenWorker::probe)
     }
 }
 
@@ -112,6 +112,6 @@ impl Hsm for Pkcs11Hsm {
 ///
 /// # Errors
 /// There is a key of that label, the token refuses or would let the key be extracted, or no cipher of the device works.
-pub fn generate_key(settings: Settings, entropy: Arc<dyn Entropy>) -> Result<(), HsmFailed> {
+pub fn generate_key(settings: Pkcs11Settings, entropy: Arc<dyn Entropy>) -> Result<(), HsmFailed> {
     TokenWorker::new(settings, entropy).generate_key()
 }

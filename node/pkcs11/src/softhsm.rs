@@ -1,9 +1,9 @@
 //! SoftHSM for tests: a token in files. Their path is in the environment, so each test needs a process of its own.
 
-use crate::Settings;
+use crate::Pkcs11Settings;
 use claviger_core::secret::SecretBytes;
 use claviger_env::entropy::Entropy;
-use claviger_env::stand_ins::Counted;
+use claviger_env::fakes::CounterEntropy;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -15,27 +15,27 @@ const DEVICE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/device.c");
 const FOLDER: &str = "SOFTHSM_TEST_FOLDER";
 const MODULE: &str = "CLAVIGER_TEST_MODULE";
 
-pub fn entropy() -> Arc<dyn Entropy> {
-    Arc::new(Counted(AtomicU64::new(0)))
+pub fn test_entropy() -> Arc<dyn Entropy> {
+    Arc::new(CounterEntropy(AtomicU64::new(0)))
 }
 
-pub fn module() -> PathBuf {
+pub fn module_path() -> PathBuf {
     std::env::var(MODULE).expect("set by `run_child_test`").into()
 }
 
-pub fn settings(pin: &'static str) -> Settings {
+pub fn settings_with_pin(pin: &'static str) -> Pkcs11Settings {
     let (token, key) = ("claviger".into(), "root".into());
-    let pin = Box::new(|| Ok(SecretBytes::take(pin.into())));
-    Settings { module: module(), token, key, pin, refused: Box::new(|| ()) }
+    let pin = Box::new(|| Ok(SecretBytes::from_vec(pin.into())));
+    Pkcs11Settings { module: module_path(), token, key, pin, on_pin_refused: Box::new(|| ()) }
 }
 
 /// Runs the ignored test of that path in a process of its own, with a new token.
-pub fn tells(story: &str) {
-    tells_at(story, None);
+pub fn run_child_test(test_name: &str) {
+    run_child_test_on_device(test_name, None);
 }
 
 /// As [`tells`], with a module that behaves as `device` in `tests/device.c`.
-pub fn tells_at(story: &str, device: Option<&str>) {
+pub fn run_child_test_on_device(test_name: &str, device: Option<&str>) {
     let folder = tempfile::tempdir().unwrap();
     let (tokens, conf) = (folder.path().join("tokens"), folder.path().join("softhsm2.conf"));
     std::fs::create_dir(&tokens).unwrap();
@@ -45,23 +45,23 @@ pub fn tells_at(story: &str, device: Option<&str>) {
         command.env("SOFTHSM2_CONF", &conf).env(FOLDER, folder.path()).env(MODULE, &module);
         command.env("CLAVIGER_TEST_SOFTHSM", SOFTHSM).env("CLAVIGER_TEST_DEVICE", device.unwrap_or_default());
         let out = command.output().unwrap();
-        let said = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
-        assert!(out.status.success(), "{device:?}: {said}");
-        said
+        let output = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
+        assert!(out.status.success(), "{device:?}: {output}");
+        output
     };
     if device.is_some() {
         run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&module).args([DEVICE, "-ldl"]));
     }
     let init = ["--init-token", "--free", "--label", "claviger", "--so-pin", "87654321", "--pin", "1234"];
     run(Command::new("softhsm2-util").args(init));
-    let said = run(Command::new(std::env::current_exe().unwrap()).args(["--exact", story, "--ignored"]));
-    assert!(said.contains("1 passed"), "{said}");
+    let output = run(Command::new(std::env::current_exe().unwrap()).args(["--exact", test_name, "--ignored"]));
+    assert!(output.contains("1 passed"), "{output}");
 }
 
-pub fn tokens() -> PathBuf {
+pub fn tokens_folder() -> PathBuf {
     Path::new(&std::env::var(FOLDER).expect("set by `run_child_test`")).join("tokens")
 }
 
-pub fn waits<T>(future: impl Future<Output = T>) -> T {
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
 }

@@ -1,7 +1,7 @@
 //! Logs in to a token, and finds or generates its key.
 
-use crate::Settings;
-use crate::key::Key;
+use crate::Pkcs11Settings;
+use crate::key::TokenKey;
 use claviger_core::secret::SecretBytes;
 use claviger_env::entropy::Entropy;
 use cryptoki::context::{CInitializeArgs, CInitializeFlags, Pkcs11};
@@ -31,90 +31,95 @@ pub(crate) enum SessionFailed {
 impl fmt::Display for SessionFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SessionFailed::Pin(why) => f.write_str(why),
-            SessionFailed::Login(why) => write!(f, "the login at the token failed: {}", in_a_line(why)),
-            SessionFailed::Module(why) => f.write_str(why),
+            SessionFailed::Pin(error) => f.write_str(error),
+            SessionFailed::Login(error) => write!(f, "the login at the token failed: {}", describe_error(error)),
+            SessionFailed::Module(error) => f.write_str(error),
         }
     }
 }
 
 impl From<Error> for SessionFailed {
-    fn from(why: Error) -> Self {
-        SessionFailed::Module(in_a_line(&why))
+    fn from(error: Error) -> Self {
+        SessionFailed::Module(describe_error(&error))
     }
 }
 
 /// An error with its PKCS #11 name, in one line: cryptoki's own messages are paragraphs.
-fn in_a_line(why: &Error) -> String {
-    match why {
-        Error::LibraryLoading(why) => format!("the PKCS #11 module cannot be loaded: {why}"),
-        Error::Pkcs11(why, function) => format!("the PKCS #11 module answers C_{function:?} with {why:?}"),
-        why => format!("the PKCS #11 module says: {why}"),
+fn describe_error(error: &Error) -> String {
+    match error {
+        Error::LibraryLoading(error) => format!("the PKCS #11 module cannot be loaded: {error}"),
+        Error::Pkcs11(error, function) => format!("the PKCS #11 module answers C_{function:?} with {error:?}"),
+        error => format!("the PKCS #11 module says: {error}"),
     }
 }
 
 /// Joins the errors of several attempts, without repetitions.
-pub(crate) fn each_once(mut failures: Vec<String>) -> String {
+pub(crate) fn join_distinct(mut failures: Vec<String>) -> String {
     let mut seen = BTreeSet::new();
-    failures.retain(|why| seen.insert(why.clone()));
+    failures.retain(|error| seen.insert(error.clone()));
     failures.join("; ")
 }
 
-pub(crate) type Done<T> = Result<T, SessionFailed>;
+pub(crate) type SessionResult<T> = Result<T, SessionFailed>;
 
 /// The module's library. Loaded only once, because some modules crash when they are unloaded.
-pub(crate) struct Library(Pkcs11);
+pub(crate) struct Pkcs11Library(Pkcs11);
 
-impl Library {
-    pub fn load(file: &Path) -> Done<Library> {
-        Ok(Library(Pkcs11::new(file)?))
+impl Pkcs11Library {
+    pub fn load(file: &Path) -> SessionResult<Pkcs11Library> {
+        Ok(Pkcs11Library(Pkcs11::new(file)?))
     }
 
     /// Initializes the module, and checks whether a login is safe. `just_started` is true shortly after the start of
     /// the process.
-    pub fn begin(&self, settings: &Settings, early: bool) -> Done<()> {
+    pub fn initialize(&self, settings: &Pkcs11Settings, just_started: bool) -> SessionResult<()> {
         match self.0.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
             Ok(()) | Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => {}
-            Err(why) => return Err(why.into()),
+            Err(error) => return Err(error.into()),
         }
-        let info = self.0.get_token_info(self.token(&settings.token)?)?;
-        let (locked, last) = (info.user_pin_locked(), info.user_pin_final_try());
-        may_try(&Tries { locked, last, one_was_wrong: info.user_pin_count_low() }, early)
+        let info = self.0.get_token_info(self.find_token_slot(&settings.token)?)?;
+        let (locked, final_try) = (info.user_pin_locked(), info.user_pin_final_try());
+        check_login_is_safe(&PinFlags { locked, final_try, one_was_wrong: info.user_pin_count_low() }, just_started)
     }
 
     /// Finalizes the module, which ends every session.
-    pub fn end(&self) {
+    pub fn finalize(&self) {
         // An error means that the module has ended already.
         let _ = self.0.clone().finalize();
     }
 
     /// Logs in and finds the key.
-    pub fn open(&self, settings: &Settings, pin: &SecretBytes, entropy: &dyn Entropy) -> Done<Session> {
+    pub fn open_session(
+        &self,
+        settings: &Pkcs11Settings,
+        pin: &SecretBytes,
+        entropy: &dyn Entropy,
+    ) -> SessionResult<TokenSession> {
         let raw = self.log_in(settings, pin)?;
-        let key = Key::tested(&raw, find_key(&raw, &settings.key)?, entropy)?;
-        Ok(Session { raw, key })
+        let key = TokenKey::with_working_cipher(&raw, find_key(&raw, &settings.key)?, entropy)?;
+        Ok(TokenSession { raw, key })
     }
 
     /// Generates a key that cannot be extracted, and tests it.
-    pub fn make_key(&self, settings: &Settings, pin: &SecretBytes, entropy: &dyn Entropy) -> Done<()> {
+    pub fn make_key(&self, settings: &Pkcs11Settings, pin: &SecretBytes, entropy: &dyn Entropy) -> SessionResult<()> {
         let raw = self.log_in(settings, pin)?;
-        if !find(&raw, &settings.key)?.is_empty() {
+        if !find_aes_keys(&raw, &settings.key)?.is_empty() {
             let there = format!("the token {:?} has a key {:?} already", settings.token, settings.key);
             return Err(SessionFailed::Module(there));
         }
         let mut failures = Vec::new();
         // Some devices have no AES-GCM, but key wrap.
-        for purpose in [Purpose::Encrypt, Purpose::Wrap] {
+        for purpose in [KeyUsage::Encrypt, KeyUsage::Wrap] {
             match make_key(&raw, &settings.key, purpose, entropy) {
                 Ok(()) => return Ok(()),
-                Err(why) => failures.push(why.to_string()),
+                Err(error) => failures.push(error.to_string()),
             }
         }
-        Err(SessionFailed::Module(format!("no key was made: {}", each_once(failures))))
+        Err(SessionFailed::Module(format!("no key was made: {}", join_distinct(failures))))
     }
 
     /// Finds the token by its label, as slot numbers can change.
-    fn token(&self, label: &str) -> Done<Slot> {
+    fn find_token_slot(&self, label: &str) -> SessionResult<Slot> {
         // Skips tokens that cannot be read.
         let named = |slot: &Slot| {
             self.0.get_token_info(*slot).is_ok_and(|info| info.token_initialized() && info.label() == label)
@@ -127,102 +132,104 @@ impl Library {
         }
     }
 
-    pub fn log_in(&self, settings: &Settings, pin: &SecretBytes) -> Done<Raw> {
-        let raw = self.0.open_rw_session(self.token(&settings.token)?)?;
+    pub fn log_in(&self, settings: &Pkcs11Settings, pin: &SecretBytes) -> SessionResult<Raw> {
+        let raw = self.0.open_rw_session(self.find_token_slot(&settings.token)?)?;
         let text = std::str::from_utf8(pin.expose()).map_err(|_| SessionFailed::Pin("the PIN is no UTF-8"))?;
         match raw.login(UserType::User, Some(&AuthPin::new(text.into()))) {
             Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Ok(raw),
-            Err(Error::Pkcs11(why, _)) if is_about_the_pin(&why) => Err(SessionFailed::Pin(REFUSED)),
-            Err(why) => Err(SessionFailed::Login(why)),
+            Err(Error::Pkcs11(error, _)) if is_pin_error(&error) => Err(SessionFailed::Pin(PIN_REFUSED_MESSAGE)),
+            Err(error) => Err(SessionFailed::Login(error)),
         }
     }
 }
 
 /// The token's flags about wrong PINs since the last good one (PKCS #11 v2.40, 4.3, `CK_TOKEN_INFO`).
-struct Tries {
+struct PinFlags {
     locked: bool,
     /// One more wrong PIN locks the token.
-    last: bool,
+    final_try: bool,
     one_was_wrong: bool,
 }
 
 /// Refuses a login that could lock the token.
-fn may_try(tries: &Tries, early: bool) -> Done<()> {
+fn check_login_is_safe(tries: &PinFlags, just_started: bool) -> SessionResult<()> {
     if tries.locked {
         return Err(SessionFailed::Pin(
             "the token is locked: too many wrong PINs were tried; unlock it, then start the node again",
         ));
     }
-    if tries.last {
-        let why = "one more wrong PIN would lock the token: log in by hand, then start the node again";
-        return Err(SessionFailed::Pin(why));
+    if tries.final_try {
+        let message = "one more wrong PIN would lock the token: log in by hand, then start the node again";
+        return Err(SessionFailed::Pin(message));
     }
-    if tries.one_was_wrong && early {
+    if tries.one_was_wrong && just_started {
         // The wrong PIN may have come from this node, if a supervisor restarts it again and again.
-        let why = "a wrong PIN was tried at the token: the node waits a minute after its start before it tries its own";
-        return Err(SessionFailed::Module(why.into()));
+        let message =
+            "a wrong PIN was tried at the token: the node waits a minute after its start before it tries its own";
+        return Err(SessionFailed::Module(message.into()));
     }
     Ok(())
 }
 
 /// The message for a wrong PIN only: `TokenWorker` compares it.
-pub(crate) const REFUSED: &str = "the token refused the PIN, and the node does not try it again: write the right one \
+pub(crate) const PIN_REFUSED_MESSAGE: &str = "the token refused the PIN, and the node does not try it again: write the right one \
                                   into its file";
 
-fn is_about_the_pin(why: &RvError) -> bool {
+fn is_pin_error(error: &RvError) -> bool {
     use RvError::{PinExpired, PinIncorrect, PinInvalid, PinLenRange, PinLocked, UserPinNotInitialized};
-    matches!(why, PinIncorrect | PinInvalid | PinLenRange | PinExpired | PinLocked | UserPinNotInitialized)
+    matches!(error, PinIncorrect | PinInvalid | PinLenRange | PinExpired | PinLocked | UserPinNotInitialized)
 }
 
 /// A logged-in session with a tested key.
-pub(crate) struct Session {
+pub(crate) struct TokenSession {
     raw: Raw,
-    key: Key,
+    key: TokenKey,
 }
 
-impl Session {
-    pub fn lock(&self, secret: &SecretBytes, context: &[u8], entropy: &dyn Entropy) -> Done<Vec<u8>> {
+impl TokenSession {
+    pub fn lock(&self, secret: &SecretBytes, context: &[u8], entropy: &dyn Entropy) -> SessionResult<Vec<u8>> {
         self.key.lock(&self.raw, secret, context, entropy)
     }
 
-    pub fn unlock(&self, locked: &[u8], context: &[u8]) -> Done<SecretBytes> {
+    pub fn unlock(&self, locked: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
         self.key.unlock(&self.raw, locked, context)
     }
 
-    pub fn probe(&self) -> Done<()> {
+    pub fn probe(&self) -> SessionResult<()> {
         self.key.probe(&self.raw)
     }
 }
 
 /// A key is allowed only one of these uses.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum KeyUsage {
     Encrypt,
     Wrap,
 }
 
 /// Generates a key and tests it. Deletes it if the test fails.
-pub(crate) fn make_key(raw: &Raw, label: &str, purpose: Purpose, entropy: &dyn Entropy) -> Done<()> {
-    let made = raw.generate_key(&Mechanism::AesKeyGen, &staying(label, purpose))?;
-    let tested = keeps(raw, made).and_then(|()| Key::tested(raw, made, entropy));
-    tested.map(drop).map_err(|why| match raw.destroy_object(made) {
-        Ok(()) => why,
-        Err(e) => SessionFailed::Module(format!("{why}; and the token cannot remove that key: {e}")),
+pub(crate) fn make_key(raw: &Raw, label: &str, purpose: KeyUsage, entropy: &dyn Entropy) -> SessionResult<()> {
+    let handle = raw.generate_key(&Mechanism::AesKeyGen, &non_extractable_key_template(label, purpose))?;
+    let tested =
+        check_key_not_extractable(raw, handle).and_then(|()| TokenKey::with_working_cipher(raw, handle, entropy));
+    tested.map(drop).map_err(|error| match raw.destroy_object(handle) {
+        Ok(()) => error,
+        Err(e) => SessionFailed::Module(format!("{error}; and the token cannot remove that key: {e}")),
     })
 }
 
-fn find(raw: &Raw, label: &str) -> Done<Vec<ObjectHandle>> {
-    let sought = [Attribute::Class(ObjectClass::SECRET_KEY), Attribute::KeyType(KeyType::AES), labelled(label)];
+fn find_aes_keys(raw: &Raw, label: &str) -> SessionResult<Vec<ObjectHandle>> {
+    let sought = [Attribute::Class(ObjectClass::SECRET_KEY), Attribute::KeyType(KeyType::AES), label_attribute(label)];
     Ok(raw.find_objects(&sought)?)
 }
 
-fn labelled(label: &str) -> Attribute {
+fn label_attribute(label: &str) -> Attribute {
     Attribute::Label(label.as_bytes().to_vec())
 }
 
-fn find_key(raw: &Raw, label: &str) -> Done<ObjectHandle> {
-    match find(raw, label)?[..] {
-        [key] => keeps(raw, key).map(|()| key),
+fn find_key(raw: &Raw, label: &str) -> SessionResult<ObjectHandle> {
+    match find_aes_keys(raw, label)?[..] {
+        [key] => check_key_not_extractable(raw, key).map(|()| key),
         [] => {
             Err(SessionFailed::Module(format!("the token has no AES key {label:?}: make one with `clavigerd hsm-key`")))
         }
@@ -231,9 +238,9 @@ fn find_key(raw: &Raw, label: &str) -> Done<ObjectHandle> {
 }
 
 /// Refuses a key that can be extracted from its token.
-fn keeps(raw: &Raw, key: ObjectHandle) -> Done<()> {
-    let said = raw.get_attributes(key, &[AttributeType::Extractable, AttributeType::Sensitive])?;
-    if said.contains(&Attribute::Extractable(false)) && said.contains(&Attribute::Sensitive(true)) {
+fn check_key_not_extractable(raw: &Raw, key: ObjectHandle) -> SessionResult<()> {
+    let attributes = raw.get_attributes(key, &[AttributeType::Extractable, AttributeType::Sensitive])?;
+    if attributes.contains(&Attribute::Extractable(false)) && attributes.contains(&Attribute::Sensitive(true)) {
         return Ok(());
     }
     Err(SessionFailed::Module(
@@ -242,10 +249,10 @@ fn keeps(raw: &Raw, key: ObjectHandle) -> Done<()> {
 }
 
 /// The attributes of a key that cannot be extracted.
-fn staying(label: &str, purpose: Purpose) -> Vec<Attribute> {
-    let (encrypts, wraps) = (purpose == Purpose::Encrypt, purpose == Purpose::Wrap);
+fn non_extractable_key_template(label: &str, purpose: KeyUsage) -> Vec<Attribute> {
+    let (encrypts, wraps) = (purpose == KeyUsage::Encrypt, purpose == KeyUsage::Wrap);
     let mut template = vec![Attribute::Class(ObjectClass::SECRET_KEY), Attribute::KeyType(KeyType::AES)];
-    template.extend([Attribute::ValueLen(KEY_BYTES.into()), labelled(label)]);
+    template.extend([Attribute::ValueLen(KEY_BYTES.into()), label_attribute(label)]);
     template.extend([Attribute::Token(true), Attribute::Private(true)]);
     template.extend([Attribute::Sensitive(true), Attribute::Extractable(false)]);
     template.extend([Attribute::Encrypt(encrypts), Attribute::Decrypt(encrypts)]);

@@ -1,50 +1,50 @@
 //! Implements the node's disk with tables, writer and files.
 
 use crate::{
-    files::Files,
-    folder::{Folder, Landmark, OpenFailed, system},
-    pin::Pinned,
+    files::AppendFileFolder,
+    folder::{LockedFolder, OpenFailed, SentinelFile, system_error},
+    pin::RocksView,
     tables::Tables,
-    writer::{FatalHook, Sink, Writer},
+    writer::{BatchSink, FatalHook, GroupCommitWriter},
 };
 use bytes::Bytes;
-use claviger_env::disk::{AppendFile, Batch, BoxFuture, Disk, DiskFailed, Pair, Reading, Space};
+use claviger_env::disk::{AppendFile, Batch, BoxFuture, Disk, DiskFailed, DiskReader, KeyValue, Space};
 use rocksdb::ReadOptions;
 use std::{io, path::Path, path::PathBuf, sync::Arc, thread};
 use tokio::sync::oneshot;
 
 /// The node's disk in one folder: `tables/` (RocksDB), `files/` (append-only), `lock`.
-pub struct Rocks {
+pub struct RocksDisk {
     // First, because fields are dropped in order: the writer must write its queue before the tables close.
-    writer: Writer,
+    writer: GroupCommitWriter,
     tables: Arc<Tables>,
-    files: Files,
+    files: AppendFileFolder,
     path: PathBuf,
-    landmarks: [Landmark; 2],
+    sentinel_files: [SentinelFile; 2],
 }
 
-impl Rocks {
+impl RocksDisk {
     /// Opens the folder, or creates it with mode 0700. `fatal` is called when a write has failed; every later write
     /// fails too.
     ///
     /// # Errors
     /// `InUse` if another process uses the folder; `Damaged` if the write-ahead log is damaged anywhere but at its torn
     /// end.
-    pub fn open(path: &Path, fatal: FatalHook) -> Result<Rocks, OpenFailed> {
-        let folder = Folder::take(path)?;
-        let files = Files::new(folder.inner("files")?);
+    pub fn open(path: &Path, fatal: FatalHook) -> Result<RocksDisk, OpenFailed> {
+        let folder = LockedFolder::create_and_lock(path)?;
+        let files = AppendFileFolder::new(folder.create_subfolder("files")?);
         let tables = Arc::new(Tables::open(folder)?);
-        let writer = Writer::start(SyncedTables(tables.clone()), fatal);
-        let writer = writer.map_err(|e| system(path, "cannot start the writer of", &e))?;
+        let writer = GroupCommitWriter::start(SyncedTables(tables.clone()), fatal);
+        let writer = writer.map_err(|e| system_error(path, "cannot start the writer of", &e))?;
         // Our own lock, and that of RocksDB.
-        let landmarks = [Landmark::new(path.join("lock"))?, Landmark::new(path.join("tables/LOCK"))?];
-        Ok(Rocks { writer, tables, files, path: path.to_owned(), landmarks })
+        let sentinel_files = [SentinelFile::new(path.join("lock"))?, SentinelFile::new(path.join("tables/LOCK"))?];
+        Ok(RocksDisk { writer, tables, files, path: path.to_owned(), sentinel_files })
     }
 
     /// True if the open files are still those at the folder's path. Otherwise the folder was deleted, moved or covered
     /// by a mount: writes then succeed, but are lost when the process ends.
     pub fn is_in_place(&self) -> bool {
-        self.landmarks.iter().all(Landmark::is_in_place)
+        self.sentinel_files.iter().all(SentinelFile::is_in_place)
     }
 
     pub fn path(&self) -> &Path {
@@ -59,67 +59,67 @@ impl Rocks {
 }
 
 /// Runs a slow operation on its own thread, so that it does not delay the writer.
-fn on_a_thread(
-    doing: &'static str,
+fn run_on_own_thread(
+    operation: &'static str,
     work: impl FnOnce() -> Result<(), DiskFailed> + Send + 'static,
 ) -> BoxFuture<'static, Result<(), DiskFailed>> {
-    let (done, told) = oneshot::channel();
+    let (done, receiver) = oneshot::channel();
     let thread = thread::Builder::new().name("disk-worker".into());
     // The caller may have dropped the future.
     let started = thread.spawn(move || _ = done.send(work()));
     Box::pin(async move {
-        let failed = |cause: String| DiskFailed { doing, cause };
+        let failed = |cause: String| DiskFailed { operation, cause };
         started.map_err(|e| failed(e.to_string()))?;
-        told.await.unwrap_or_else(|_| Err(failed("the thread has ended".into())))
+        receiver.await.unwrap_or_else(|_| Err(failed("the thread has ended".into())))
     })
 }
 
 struct SyncedTables(Arc<Tables>);
 
-impl Sink for SyncedTables {
+impl BatchSink for SyncedTables {
     fn write(&mut self, group: &[Batch]) -> Result<(), DiskFailed> {
         self.0.write(group)
     }
 }
 
-impl Reading for Rocks {
+impl DiskReader for RocksDisk {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
         self.tables.read(&ReadOptions::default(), space, key)
     }
 
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
         self.tables.scan(ReadOptions::default(), space, from, to, limit)
     }
 }
 
-impl Disk for Rocks {
+impl Disk for RocksDisk {
     fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
         self.writer.write(batch)
     }
 
-    fn pin(&self) -> Arc<dyn Reading> {
-        Arc::new(Pinned::take(&self.tables))
+    fn pin_view(&self) -> Arc<dyn DiskReader> {
+        Arc::new(RocksView::new(&self.tables))
     }
 
     fn compact(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let tables = self.tables.clone();
-        on_a_thread("compacting the tables", move || tables.compact())
+        run_on_own_thread("compacting the tables", move || tables.compact())
     }
 
     fn mark_feature_level(&self, level: u32) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let tables = self.tables.clone();
-        on_a_thread("marking the feature level", move || tables.mark_feature_level(level))
+        run_on_own_thread("marking the feature level", move || tables.mark_feature_level(level))
     }
 
-    fn open(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
+    fn open_file(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
         Ok(self.files.open(name)?)
     }
 
-    fn files(&self) -> Result<Vec<String>, DiskFailed> {
+    fn list_files(&self) -> Result<Vec<String>, DiskFailed> {
         self.files.names()
     }
 
-    fn remove(&self, name: &str) -> Result<(), DiskFailed> {
+    fn remove_file(&self, name: &str) -> Result<(), DiskFailed> {
         self.files.remove(name)
     }
 }

@@ -15,29 +15,29 @@ use std::{
 const FILE_NAME_BYTES_MAX: usize = 128;
 
 /// The folder `files/`.
-pub(crate) struct Files {
+pub(crate) struct AppendFileFolder {
     folder: PathBuf,
     /// Open files. A second `open` returns the same object, so that all appends to a file have one order.
-    open: Mutex<BTreeMap<String, Weak<Appending>>>,
+    open: Mutex<BTreeMap<String, Weak<OpenAppendFile>>>,
 }
 
-impl Files {
+impl AppendFileFolder {
     /// The folder must exist.
-    pub(crate) fn new(folder: PathBuf) -> Files {
-        Files { folder, open: Mutex::default() }
+    pub(crate) fn new(folder: PathBuf) -> AppendFileFolder {
+        AppendFileFolder { folder, open: Mutex::default() }
     }
 
     /// Opens a file, and creates it if it does not exist.
-    pub(crate) fn open(&self, name: &str) -> Result<Arc<Appending>, DiskFailed> {
-        self.checked(name, "opening a file")?;
+    pub(crate) fn open(&self, name: &str) -> Result<Arc<OpenAppendFile>, DiskFailed> {
+        self.check_name(name, "opening a file")?;
         let mut open = lock(&self.open);
         if let Some(file) = open.get(name).and_then(Weak::upgrade) {
             return Ok(file);
         }
         let path = self.folder.join(name);
-        let file = growing().create(true).open(&path);
+        let file = append_open_options().create(true).open(&path);
         let file = file.and_then(|f| sync_folder(&self.folder).map(|()| f));
-        let file = Arc::new(Appending::new(file.map_err(|e| failed("opening a file", &e))?, path)?);
+        let file = Arc::new(OpenAppendFile::new(file.map_err(|e| to_disk_error("opening a file", &e))?, path)?);
         open.insert(name.to_owned(), Arc::downgrade(&file));
         Ok(file)
     }
@@ -47,52 +47,52 @@ impl Files {
         let read = || -> io::Result<Vec<String>> {
             let mut names = Vec::new();
             for entry in fs::read_dir(&self.folder)? {
-                names.extend(entry?.file_name().into_string().ok().filter(|n| lawful(n)));
+                names.extend(entry?.file_name().into_string().ok().filter(|n| is_valid_file_name(n)));
             }
             names.sort_unstable();
             Ok(names)
         };
-        read().map_err(|e| failed("listing files", &e))
+        read().map_err(|e| to_disk_error("listing files", &e))
     }
 
     /// Deletes a file. Fails if it is open.
     pub(crate) fn remove(&self, name: &str) -> Result<(), DiskFailed> {
         const DOING: &str = "removing a file";
-        self.checked(name, DOING)?;
+        self.check_name(name, DOING)?;
         let mut open = lock(&self.open);
         if open.get(name).is_some_and(|f| f.strong_count() > 0) {
-            return Err(DiskFailed { doing: DOING, cause: "it is open".into() });
+            return Err(DiskFailed { operation: DOING, cause: "it is open".into() });
         }
         open.remove(name);
         let gone = fs::remove_file(self.folder.join(name)).and_then(|()| sync_folder(&self.folder));
-        gone.map_err(|e| failed(DOING, &e))
+        gone.map_err(|e| to_disk_error(DOING, &e))
     }
 
-    fn checked(&self, name: &str, doing: &'static str) -> Result<(), DiskFailed> {
-        let good = lawful(name);
-        if good { Ok(()) } else { Err(DiskFailed { doing, cause: "not a file name: [a-z0-9._-]+".into() }) }
+    fn check_name(&self, name: &str, operation: &'static str) -> Result<(), DiskFailed> {
+        let good = is_valid_file_name(name);
+        if good { Ok(()) } else { Err(DiskFailed { operation, cause: "not a file name: [a-z0-9._-]+".into() }) }
     }
 }
 
 /// True for `[a-z0-9._-]+`, except names of dots only, which could lead out of the folder.
-fn lawful(name: &str) -> bool {
+fn is_valid_file_name(name: &str) -> bool {
     let letter = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-');
     let dots = name.bytes().all(|b| b == b'.');
     !dots && name.len() <= FILE_NAME_BYTES_MAX && name.bytes().all(letter)
 }
 
-fn growing() -> fs::OpenOptions {
+fn append_open_options() -> fs::OpenOptions {
     let mut options = fs::OpenOptions::new();
     options.read(true).append(true).mode(0o600);
     options
 }
 
-pub(crate) struct Appending {
+pub(crate) struct OpenAppendFile {
     path: PathBuf,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<AppendFileState>>,
 }
 
-struct State {
+struct AppendFileState {
     /// Replaced by a new file when the old one was deleted and written again.
     file: Arc<fs::File>,
     length: u64,
@@ -100,25 +100,28 @@ struct State {
     failed: Option<DiskFailed>,
 }
 
-impl Appending {
-    fn new(file: fs::File, path: PathBuf) -> Result<Appending, DiskFailed> {
-        let length = file.metadata().map_err(|e| failed("opening a file", &e))?.len();
-        Ok(Appending { path, state: Arc::new(Mutex::new(State { file: Arc::new(file), length, failed: None })) })
+impl OpenAppendFile {
+    fn new(file: fs::File, path: PathBuf) -> Result<OpenAppendFile, DiskFailed> {
+        let length = file.metadata().map_err(|e| to_disk_error("opening a file", &e))?.len();
+        Ok(OpenAppendFile {
+            path,
+            state: Arc::new(Mutex::new(AppendFileState { file: Arc::new(file), length, failed: None })),
+        })
     }
 }
 
-impl State {
-    fn good(&self) -> Result<(), DiskFailed> {
+impl AppendFileState {
+    fn check_not_failed(&self) -> Result<(), DiskFailed> {
         self.failed.clone().map_or(Ok(()), Err)
     }
 
     /// Stores an error that cannot be undone.
-    fn fail(&mut self, failure: DiskFailed) -> DiskFailed {
+    fn record_failure(&mut self, failure: DiskFailed) -> DiskFailed {
         self.failed.get_or_insert(failure).clone()
     }
 
     /// True if the open file is still the one at `path`, false if that does not exist.
-    fn is_at(&self, path: &Path) -> io::Result<bool> {
+    fn is_still_at_path(&self, path: &Path) -> io::Result<bool> {
         let open = self.file.metadata()?;
         let named = match fs::symlink_metadata(path) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -134,8 +137,8 @@ impl State {
     }
 
     /// Copies the open file to `path`, where no file may exist, and uses the copy from then on.
-    fn restore(&mut self, path: &Path) -> io::Result<()> {
-        let copy = growing().create_new(true).open(path)?;
+    fn restore_to_path(&mut self, path: &Path) -> io::Result<()> {
+        let copy = append_open_options().create_new(true).open(path)?;
         let copied = self.copy_to(&copy).and_then(|()| path.parent().map_or(Ok(()), sync_folder));
         if copied.is_err() {
             // Otherwise the next attempt would take the incomplete copy for another program's file.
@@ -159,16 +162,16 @@ impl State {
     }
 }
 
-impl AppendFile for Appending {
+impl AppendFile for OpenAppendFile {
     /// Appends all bytes or none: if a full disk takes only some of them, the file is cut to its old length.
     fn append(&self, bytes: &[u8]) -> Result<(), DiskFailed> {
         const DOING: &str = "appending to a file";
         let mut state = lock(&self.state);
-        state.good()?;
+        state.check_not_failed()?;
         if let Err(e) = (&*state.file).write_all(bytes) {
             return match state.file.set_len(state.length) {
-                Ok(()) => Err(failed(DOING, &e)),
-                Err(_) => Err(state.fail(failed(DOING, &e))),
+                Ok(()) => Err(to_disk_error(DOING, &e)),
+                Err(_) => Err(state.record_failure(to_disk_error(DOING, &e))),
             };
         }
         state.length += bytes.len() as u64;
@@ -178,8 +181,8 @@ impl AppendFile for Appending {
     fn sync(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let state = self.state.clone();
         Box::pin(async move {
-            let done = tokio::task::spawn_blocking(move || sync(&state)).await;
-            done.unwrap_or_else(|e| Err(failed(SYNCING, &io::Error::other(e))))
+            let done = tokio::task::spawn_blocking(move || sync_file(&state)).await;
+            done.unwrap_or_else(|e| Err(to_disk_error(SYNCING, &io::Error::other(e))))
         })
     }
 
@@ -192,22 +195,22 @@ impl AppendFile for Appending {
             let state = lock(&self.state);
             (state.file.clone(), state.length)
         };
-        let there = length.saturating_sub(offset);
-        let mut bytes = vec![0; usize::try_from(there).unwrap_or(usize::MAX).min(count)];
-        file.read_exact_at(&mut bytes, offset).map_err(|e| failed("reading a file", &e))?;
+        let available = length.saturating_sub(offset);
+        let mut bytes = vec![0; usize::try_from(available).unwrap_or(usize::MAX).min(count)];
+        file.read_exact_at(&mut bytes, offset).map_err(|e| to_disk_error("reading a file", &e))?;
         Ok(bytes)
     }
 
-    fn cut(&self, length: u64) -> Result<(), DiskFailed> {
+    fn truncate(&self, length: u64) -> Result<(), DiskFailed> {
         const DOING: &str = "cutting a file";
         let mut state = lock(&self.state);
-        state.good()?;
+        state.check_not_failed()?;
         if length >= state.length {
             return Ok(());
         }
         match state.file.set_len(length).and_then(|()| state.file.sync_all()) {
             Ok(()) => state.length = length,
-            Err(e) => return Err(state.fail(failed(DOING, &e))),
+            Err(e) => return Err(state.record_failure(to_disk_error(DOING, &e))),
         }
         Ok(())
     }
@@ -215,11 +218,11 @@ impl AppendFile for Appending {
     fn restore_if_removed(&self) -> Result<bool, DiskFailed> {
         const DOING: &str = "checking a file";
         let mut state = lock(&self.state);
-        state.good()?;
-        if state.is_at(&self.path).map_err(|e| failed(DOING, &e))? {
+        state.check_not_failed()?;
+        if state.is_still_at_path(&self.path).map_err(|e| to_disk_error(DOING, &e))? {
             return Ok(false);
         }
-        state.restore(&self.path).map(|()| true).map_err(|e| failed("writing a removed file again", &e))
+        state.restore_to_path(&self.path).map(|()| true).map_err(|e| to_disk_error("writing a removed file again", &e))
     }
 }
 
@@ -229,17 +232,17 @@ const COPIED_BYTES: usize = 1 << 20;
 
 /// After a failed sync, the system may have discarded the unwritten data. A later sync that succeeds would prove
 /// nothing, so the first error is final.
-fn sync(state: &Mutex<State>) -> Result<(), DiskFailed> {
+fn sync_file(state: &Mutex<AppendFileState>) -> Result<(), DiskFailed> {
     let file = {
         let state = lock(state);
-        state.good()?;
+        state.check_not_failed()?;
         state.file.clone()
     };
-    file.sync_data().map_err(|e| lock(state).fail(failed(SYNCING, &e)))
+    file.sync_data().map_err(|e| lock(state).record_failure(to_disk_error(SYNCING, &e)))
 }
 
-fn failed(doing: &'static str, cause: &io::Error) -> DiskFailed {
-    DiskFailed { doing, cause: cause.to_string() }
+fn to_disk_error(operation: &'static str, cause: &io::Error) -> DiskFailed {
+    DiskFailed { operation, cause: cause.to_string() }
 }
 
 /// The data is consistent after every step, so a lock that a panic has poisoned can still be used.
@@ -255,21 +258,21 @@ mod tests {
     async fn refuses_everything_after_a_sync_that_failed() {
         // fdatasync always fails on a pipe: a simple way to test this without a broken disk.
         let (_reader, writer) = io::pipe().unwrap();
-        let file = Appending::new(fs::File::from(std::os::fd::OwnedFd::from(writer)), PathBuf::new()).unwrap();
+        let file = OpenAppendFile::new(fs::File::from(std::os::fd::OwnedFd::from(writer)), PathBuf::new()).unwrap();
         file.append(b"page").unwrap();
         let first = file.sync().await.unwrap_err();
-        assert_eq!(first.doing, SYNCING);
+        assert_eq!(first.operation, SYNCING);
         assert_eq!(file.sync().await.unwrap_err(), first);
         assert_eq!(file.append(b"more").unwrap_err(), first);
     }
 
     #[test]
-    fn refuses_names_that_lead_elsewhere() {
+    fn refuses_invalid_file_names() {
         for bad in ["", ".", "..", "...", "a/b", "../a", "A", "a b", "ä", "a\0", &"a".repeat(129)] {
-            assert!(!lawful(bad), "{bad:?}");
+            assert!(!is_valid_file_name(bad), "{bad:?}");
         }
         for good in ["book-1.pages", "a", ".a", "0_x"] {
-            assert!(lawful(good), "{good:?}");
+            assert!(is_valid_file_name(good), "{good:?}");
         }
     }
 }

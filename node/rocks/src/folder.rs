@@ -11,7 +11,7 @@ use std::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpenFailed {
     /// Another process uses it.
-    Held { folder: PathBuf },
+    InUse { folder: PathBuf },
     /// The database is damaged, or was written by a newer release.
     Damaged {
         folder: PathBuf,
@@ -22,7 +22,7 @@ pub enum OpenFailed {
     System {
         path: PathBuf,
         /// The operation that failed.
-        doing: &'static str,
+        operation: &'static str,
         /// The operating system's message.
         cause: String,
     },
@@ -31,7 +31,7 @@ pub enum OpenFailed {
 impl fmt::Display for OpenFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            OpenFailed::Held { folder } => {
+            OpenFailed::InUse { folder } => {
                 write!(f, "another process uses the data folder {}; stop it first", folder.display())
             }
             OpenFailed::Damaged { folder, cause } => write!(
@@ -40,7 +40,7 @@ impl fmt::Display for OpenFailed {
                  if an older release was started on it, start the newer one again; else do not repair it: replace the node",
                 folder.display()
             ),
-            OpenFailed::System { path, doing, cause } => write!(f, "{doing} {}: {cause}", path.display()),
+            OpenFailed::System { path, operation, cause } => write!(f, "{operation} {}: {cause}", path.display()),
         }
     }
 }
@@ -48,32 +48,32 @@ impl fmt::Display for OpenFailed {
 impl std::error::Error for OpenFailed {}
 
 /// The data folder, locked for this process until the value is dropped.
-pub(crate) struct Folder {
+pub(crate) struct LockedFolder {
     path: PathBuf,
     // Closing the file releases the lock.
     _held: fs::File,
 }
 
-impl Folder {
+impl LockedFolder {
     /// Creates the folder if it does not exist, locks it, and denies other users access (mode 0700). If the top folder
     /// of a volume belongs to root, only the folders inside get that mode: they hold all data.
-    pub(crate) fn take(path: &Path) -> Result<Folder, OpenFailed> {
-        private(path)?;
+    pub(crate) fn create_and_lock(path: &Path) -> Result<LockedFolder, OpenFailed> {
+        create_private_folder(path)?;
         let lock = path.join("lock");
         let held = fs::OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(&lock);
-        let held = held.map_err(|e| system(&lock, "cannot open", &e))?;
+        let held = held.map_err(|e| system_error(&lock, "cannot open", &e))?;
         // This locks the open file, not the process, so a second attempt by the same process fails too.
         match flock(&held, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Folder { path: path.to_owned(), _held: held }),
-            Err(rustix::io::Errno::WOULDBLOCK) => Err(OpenFailed::Held { folder: path.to_owned() }),
-            Err(e) => Err(system(&lock, "cannot lock", &e.into())),
+            Ok(()) => Ok(LockedFolder { path: path.to_owned(), _held: held }),
+            Err(rustix::io::Errno::WOULDBLOCK) => Err(OpenFailed::InUse { folder: path.to_owned() }),
+            Err(e) => Err(system_error(&lock, "cannot lock", &e.into())),
         }
     }
 
     /// Creates a private folder inside, if it does not exist.
-    pub(crate) fn inner(&self, name: &str) -> Result<PathBuf, OpenFailed> {
+    pub(crate) fn create_subfolder(&self, name: &str) -> Result<PathBuf, OpenFailed> {
         let path = self.path.join(name);
-        private(&path)?;
+        create_private_folder(&path)?;
         Ok(path)
     }
 
@@ -83,16 +83,16 @@ impl Folder {
 }
 
 /// A file that stays open while this process uses the folder, so that no other file can get its inode number.
-pub(crate) struct Landmark {
+pub(crate) struct SentinelFile {
     path: PathBuf,
     device: u64,
     inode: u64,
 }
 
-impl Landmark {
-    pub(crate) fn new(path: PathBuf) -> Result<Landmark, OpenFailed> {
-        let found = fs::metadata(&path).map_err(|e| system(&path, "cannot look at", &e))?;
-        Ok(Landmark { path, device: found.dev(), inode: found.ino() })
+impl SentinelFile {
+    pub(crate) fn new(path: PathBuf) -> Result<SentinelFile, OpenFailed> {
+        let found = fs::metadata(&path).map_err(|e| system_error(&path, "cannot look at", &e))?;
+        Ok(SentinelFile { path, device: found.dev(), inode: found.ino() })
     }
 
     /// True if the same file is still at its path. Also true if the path cannot be checked, as that proves nothing.
@@ -109,30 +109,30 @@ pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
     fs::File::open(path)?.sync_all()
 }
 
-fn private(path: &Path) -> Result<(), OpenFailed> {
+fn create_private_folder(path: &Path) -> Result<(), OpenFailed> {
     match fs::DirBuilder::new().mode(0o700).create(path) {
         Ok(()) => sync_parent(path)?,
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-        Err(e) => return Err(system(path, "cannot create the folder", &e)),
+        Err(e) => return Err(system_error(path, "cannot create the folder", &e)),
     }
     match fs::set_permissions(path, fs::Permissions::from_mode(0o700)) {
-        Err(e) if e.kind() == io::ErrorKind::PermissionDenied && !others_write(path) => Ok(()),
-        shut => shut.map_err(|e| system(path, "cannot restrict access to the folder", &e)),
+        Err(e) if e.kind() == io::ErrorKind::PermissionDenied && !is_world_writable(path) => Ok(()),
+        result => result.map_err(|e| system_error(path, "cannot restrict access to the folder", &e)),
     }
 }
 
 /// True if every user can write to the folder, and so could replace our files.
-fn others_write(path: &Path) -> bool {
+fn is_world_writable(path: &Path) -> bool {
     fs::metadata(path).map_or(true, |about| about.mode() & 0o002 != 0)
 }
 
 fn sync_parent(path: &Path) -> Result<(), OpenFailed> {
     let parent = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    sync_folder(parent).map_err(|e| system(parent, "cannot sync the folder", &e))
+    sync_folder(parent).map_err(|e| system_error(parent, "cannot sync the folder", &e))
 }
 
-pub(crate) fn system(path: &Path, doing: &'static str, cause: &io::Error) -> OpenFailed {
-    OpenFailed::System { path: path.to_owned(), doing, cause: cause.to_string() }
+pub(crate) fn system_error(path: &Path, operation: &'static str, cause: &io::Error) -> OpenFailed {
+    OpenFailed::System { path: path.to_owned(), operation, cause: cause.to_string() }
 }
 
 #[cfg(test)]
@@ -143,7 +143,7 @@ mod tests {
     use std::os::unix::fs::chown;
 
     /// Runs `work` on a thread that has the rights of an unprivileged user.
-    fn as_user<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    fn run_as_unprivileged_user<T: Send>(work: impl FnOnce() -> T + Send) -> T {
         let (user, group) = (Uid::from_raw(65_534), Gid::from_raw(65_534));
         let work = || {
             set_thread_res_gid(group, group, group).unwrap();
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_whose_top_folder_is_roots_can_be_used() {
+    fn volume_whose_top_folder_belongs_to_root_can_be_used() {
         if !geteuid().is_root() {
             return; // only root can create a folder that belongs to root
         }
@@ -165,7 +165,9 @@ mod tests {
         chown(&volume, Some(0), Some(65_534)).unwrap();
         let open = |mode| {
             fs::set_permissions(&volume, fs::Permissions::from_mode(mode)).unwrap();
-            as_user(|| Folder::take(&volume).and_then(|folder| folder.inner("log")).map(drop))
+            run_as_unprivileged_user(|| {
+                LockedFolder::create_and_lock(&volume).and_then(|folder| folder.create_subfolder("log")).map(drop)
+            })
         };
         assert_eq!(open(0o2775), Ok(()));
         assert_eq!(fs::metadata(volume.join("log")).unwrap().mode() & 0o777, 0o700);

@@ -9,12 +9,12 @@ mod files;
 mod folder;
 mod pin;
 mod tables;
-mod torn;
+mod torn_write;
 mod writer;
 
 #[cfg(test)]
 mod tests;
 
-pub use disk::Rocks;
+pub use disk::RocksDisk;
 pub use folder::OpenFailed;
 pub use writer::FatalHook;

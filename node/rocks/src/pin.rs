@@ -2,20 +2,20 @@
 
 use crate::tables::{DB, Tables};
 use bytes::Bytes;
-use claviger_env::disk::{DiskFailed, Pair, Reading, Space};
+use claviger_env::disk::{DiskFailed, DiskReader, KeyValue, Space};
 use rocksdb::{ReadOptions, SnapshotWithThreadMode};
 use std::sync::Arc;
 
 /// The tables at one moment. RocksDB shows a write only after it is synced, so everything in the view is durable.
-pub(crate) struct Pinned {
+pub(crate) struct RocksView {
     // First, because fields are dropped in order: the snapshot must be released before its database.
     snapshot: SnapshotWithThreadMode<'static, DB>,
     tables: Arc<Tables>,
 }
 
-impl Pinned {
-    pub(crate) fn take(tables: &Arc<Tables>) -> Pinned {
-        Pinned { snapshot: kept(tables).snapshot(), tables: tables.clone() }
+impl RocksView {
+    pub(crate) fn new(tables: &Arc<Tables>) -> RocksView {
+        RocksView { snapshot: db_with_static_lifetime(tables).snapshot(), tables: tables.clone() }
     }
 
     fn options(&self) -> ReadOptions {
@@ -25,12 +25,12 @@ impl Pinned {
     }
 }
 
-impl Reading for Pinned {
+impl DiskReader for RocksView {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
         self.tables.read(&self.options(), space, key)
     }
 
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
         let mut options = self.options();
         // These scans read each value only once, and must not displace useful blocks from the cache.
         options.fill_cache(false);
@@ -39,7 +39,7 @@ impl Reading for Pinned {
 }
 
 #[allow(unsafe_code, reason = "a snapshot borrows its database; safe Rust cannot say that both live in one value")]
-fn kept(tables: &Arc<Tables>) -> &'static DB {
+fn db_with_static_lifetime(tables: &Arc<Tables>) -> &'static DB {
     let db: *const DB = tables.db();
     // SAFETY: the database does not move, because it is behind the Arc. `RocksView` holds that Arc, and drops the
     // snapshot, the only holder of this reference, before it. The reference never leaves `RocksView`.

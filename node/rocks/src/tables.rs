@@ -1,10 +1,10 @@
 //! The tables: one RocksDB with a column family for each space. Its options suit small machines, and never lose a
 //! synced write.
 
-use crate::folder::{Folder, OpenFailed};
-use crate::torn;
+use crate::folder::{LockedFolder, OpenFailed};
+use crate::torn_write;
 use bytes::Bytes;
-use claviger_env::disk::{Batch, Change, DiskFailed, Pair, Space};
+use claviger_env::disk::{Batch, DiskChange, DiskFailed, KeyValue, Space};
 use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, BoundColumnFamily, Cache, ColumnFamilyDescriptor, CompactOptions,
     DBCompressionType, DBRecoveryMode, DBWithThreadMode, Direction, ErrorKind, FlushOptions, IteratorMode, LogLevel,
@@ -36,22 +36,22 @@ const LEVEL_MARK: &str = "feature-level-";
 /// The database and its folder. The folder is unlocked after the database is closed.
 pub(crate) struct Tables {
     db: DB,
-    _folder: Folder,
+    _folder: LockedFolder,
 }
 
 impl Tables {
     /// Opens the database in `tables/`, or creates it.
-    pub(crate) fn open(folder: Folder) -> Result<Tables, OpenFailed> {
-        let path = folder.inner("tables")?;
-        let opened = match DB::open_cf_descriptors(&database_options(), &path, families(&path)) {
-            Err(e) if e.kind() == ErrorKind::Corruption && is_torn(&path) => {
-                DB::open_cf_descriptors(&before_the_damage(), &path, families(&path))
+    pub(crate) fn open(folder: LockedFolder) -> Result<Tables, OpenFailed> {
+        let path = folder.create_subfolder("tables")?;
+        let opened = match DB::open_cf_descriptors(&database_options(), &path, column_family_descriptors(&path)) {
+            Err(e) if e.kind() == ErrorKind::Corruption && has_only_torn_last_write(&path) => {
+                DB::open_cf_descriptors(&point_in_time_recovery_options(), &path, column_family_descriptors(&path))
             }
             opened => opened,
         };
         match opened {
             Ok(db) => Ok(Tables { db, _folder: folder }),
-            Err(e) => Err(told(&folder, &e)),
+            Err(e) => Err(to_open_error(&folder, &e)),
         }
     }
 
@@ -64,21 +64,21 @@ impl Tables {
         let mut all = WriteBatch::default();
         for change in group.iter().flat_map(|b| &b.0) {
             match change {
-                Change::Put(space, key, value) => all.put_cf(&self.family(*space), key, value),
-                Change::Delete(space, key) => all.delete_cf(&self.family(*space), key),
+                DiskChange::Put(space, key, value) => all.put_cf(&self.column_family(*space), key, value),
+                DiskChange::Delete(space, key) => all.delete_cf(&self.column_family(*space), key),
                 // RocksDB refuses a batch with a reversed range. Here such a range is empty.
-                Change::DeleteRange(_, from, to) if from >= to => {}
-                Change::DeleteRange(space, from, to) => all.delete_range_cf(&self.family(*space), from, to),
+                DiskChange::DeleteRange(_, from, to) if from >= to => {}
+                DiskChange::DeleteRange(space, from, to) => all.delete_range_cf(&self.column_family(*space), from, to),
             }
         }
         let mut durably = WriteOptions::default();
         durably.set_sync(true);
-        self.db.write_opt(all, &durably).map_err(|e| failed("writing a batch", &e))
+        self.db.write_opt(all, &durably).map_err(|e| to_disk_error("writing a batch", &e))
     }
 
     pub(crate) fn read(&self, options: &ReadOptions, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
-        let value = self.db.get_pinned_cf_opt(&self.family(space), key, options);
-        Ok(value.map_err(|e| failed("reading a value", &e))?.map(|v| Bytes::copy_from_slice(&v)))
+        let value = self.db.get_pinned_cf_opt(&self.column_family(space), key, options);
+        Ok(value.map_err(|e| to_disk_error("reading a value", &e))?.map(|v| Bytes::copy_from_slice(&v)))
     }
 
     /// Up to `limit` pairs in `from..to`.
@@ -89,23 +89,24 @@ impl Tables {
         from: &[u8],
         to: Option<&[u8]>,
         limit: usize,
-    ) -> Result<Vec<Pair>, DiskFailed> {
+    ) -> Result<Vec<KeyValue>, DiskFailed> {
         match to {
             Some(to) if to <= from => return Ok(Vec::new()),
             Some(to) => options.set_iterate_upper_bound(to),
             None => {}
         }
-        let pairs = self.db.iterator_cf_opt(&self.family(space), options, IteratorMode::From(from, Direction::Forward));
+        let pairs =
+            self.db.iterator_cf_opt(&self.column_family(space), options, IteratorMode::From(from, Direction::Forward));
         let pairs = pairs.take(limit).map(|pair| pair.map(|(key, value)| (Bytes::from(key), Bytes::from(value))));
-        pairs.collect::<Result<_, _>>().map_err(|e| failed("scanning a space", &e))
+        pairs.collect::<Result<_, _>>().map_err(|e| to_disk_error("scanning a space", &e))
     }
 
     /// Rewrites every file that contains outdated values.
     pub(crate) fn compact(&self) -> Result<(), DiskFailed> {
         // Flushing allows RocksDB to delete the write-ahead log, which contains old values too.
-        let families = Space::ALL.map(|space| self.family(space));
+        let families = Space::ALL.map(|space| self.column_family(space));
         let flushed = self.db.flush_cfs_opt(&families.each_ref(), &FlushOptions::default());
-        flushed.map_err(|e| failed("flushing the tables", &e))?;
+        flushed.map_err(|e| to_disk_error("flushing the tables", &e))?;
         let mut all = CompactOptions::default();
         // Includes the last level: otherwise values that were overwritten while a view was pinned would stay there.
         all.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
@@ -121,24 +122,29 @@ impl Tables {
         if self.db.cf_handle(&name).is_some() {
             return Ok(());
         }
-        self.db.create_cf(name, &Options::default()).map_err(|e| failed("marking the feature level", &e))
+        self.db.create_cf(name, &Options::default()).map_err(|e| to_disk_error("marking the feature level", &e))
     }
 
-    fn family(&self, space: Space) -> Arc<BoundColumnFamily<'_>> {
+    fn column_family(&self, space: Space) -> Arc<BoundColumnFamily<'_>> {
         self.db.cf_handle(family_name(space)).expect("every space was opened with the database")
     }
 }
 
 /// True if the only damage is a last write that a power cut has torn. Opens the database read-only: opened for writing,
 /// RocksDB would delete everything after the damage.
-fn is_torn(path: &Path) -> bool {
-    let before = DB::open_cf_descriptors_read_only(&before_the_damage(), path, families(path), false);
-    before.is_ok_and(|db| torn::ends_there(path, db.latest_sequence_number()).unwrap_or(false))
+fn has_only_torn_last_write(path: &Path) -> bool {
+    let before = DB::open_cf_descriptors_read_only(
+        &point_in_time_recovery_options(),
+        path,
+        column_family_descriptors(path),
+        false,
+    );
+    before.is_ok_and(|db| torn_write::wal_ends_after_next_write(path, db.latest_sequence_number()).unwrap_or(false))
 }
 
 /// The column families of all spaces, and the marks of feature levels. Whether a level is too high is checked by the
 /// reader of the records.
-fn families(path: &Path) -> Vec<ColumnFamilyDescriptor> {
+fn column_family_descriptors(path: &Path) -> Vec<ColumnFamilyDescriptor> {
     let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES_MAX);
     // The list is empty for a new database. Damage is reported when the database is opened.
     let there = DB::list_cf(&database_options(), path).unwrap_or_default();
@@ -166,7 +172,7 @@ fn database_options() -> Options {
     o.create_if_missing(true);
     o.create_missing_column_families(true);
     // Accepts a log that ends inside its last write, and refuses all other damage. A torn write at full length is
-    // handled by `before_the_damage`.
+    // handled by `point_in_time_recovery_options`.
     o.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     o.set_track_and_verify_wals_in_manifest(true);
     // In a recycled log, an old record after the end looks like a new one, so a torn end could not be recognized.
@@ -186,7 +192,7 @@ fn database_options() -> Options {
 }
 
 /// The same options, but everything after the first damage in the log is discarded.
-fn before_the_damage() -> Options {
+fn point_in_time_recovery_options() -> Options {
     let mut o = database_options();
     o.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     o
@@ -207,7 +213,7 @@ fn family_options(cache: &Cache) -> Options {
     o
 }
 
-fn told(folder: &Folder, cause: &rocksdb::Error) -> OpenFailed {
+fn to_open_error(folder: &LockedFolder, cause: &rocksdb::Error) -> OpenFailed {
     let (path, cause) = (folder.path().to_owned(), (cause.kind(), cause.to_string()));
     match cause {
         (ErrorKind::Corruption | ErrorKind::InvalidArgument | ErrorKind::NotSupported, cause) => {
@@ -215,10 +221,10 @@ fn told(folder: &Folder, cause: &rocksdb::Error) -> OpenFailed {
         }
         // The folder exists, so a file of the database is missing.
         (ErrorKind::IOError, cause) if cause.contains("No such file") => OpenFailed::Damaged { folder: path, cause },
-        (_, cause) => OpenFailed::System { path, doing: "cannot open the database in", cause },
+        (_, cause) => OpenFailed::System { path, operation: "cannot open the database in", cause },
     }
 }
 
-fn failed(doing: &'static str, cause: &rocksdb::Error) -> DiskFailed {
-    DiskFailed { doing, cause: cause.to_string() }
+fn to_disk_error(operation: &'static str, cause: &rocksdb::Error) -> DiskFailed {
+    DiskFailed { operation, cause: cause.to_string() }
 }

@@ -1,11 +1,11 @@
 //! The node's periodic tasks: probe the cluster, follow the seal and the HSM, open a static slot, expire old data.
 
-use crate::api::Health;
+use crate::api::GrpcHealth;
 use crate::audit::AuditManager;
 use crate::membership::Membership;
-use crate::node::task;
+use crate::node::spawn_detached;
 use crate::service::{PROBE_EVERY, Service};
-use crate::unsealer::{Unsealer, attend, follow_terms, gather, probe};
+use crate::unsealer::{Unsealer, auto_unseal_loop, maintain_barrier_terms_loop, merge_ceremonies_loop, probe_hsm_loop};
 use claviger_core::decide;
 use claviger_core::error::Error;
 use claviger_core::feature_level::FeatureLevel;
@@ -17,49 +17,49 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// How often a node checks for new shares that are ready to be used: the node that recorded the last consent may have crashed.
-const RESHARING_EVERY: Duration = Duration::from_secs(10);
+const RESHARING_CHECK_EVERY: Duration = Duration::from_secs(10);
 /// How often a node checks whether all members support a higher feature level.
-const LEVEL_EVERY: Duration = Duration::from_secs(5);
+const FEATURE_LEVEL_CHECK_EVERY: Duration = Duration::from_secs(5);
 /// How often a node checks whether its clock has leapt, and whether cluster time lags.
-const TIME_EVERY: Duration = Duration::from_secs(1);
+const CLOCK_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Pause after a failed probe of the cluster.
-const PROBE_AGAIN: Duration = Duration::from_millis(25);
+const PROBE_RETRY_DELAY: Duration = Duration::from_millis(25);
 /// How often the gRPC health service gets the result of the probe.
 const HEALTH_EVERY: Duration = Duration::from_millis(200);
 /// How often expired requests are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 /// How often a node with a static slot checks whether its state is confirmed.
-const STATIC_AGAIN: Duration = Duration::from_secs(1);
+const STATIC_UNSEAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often first uses of keys are stored, and how many in one transaction.
-const USES_EVERY: Duration = Duration::from_secs(1);
-const USES_AT_ONCE: usize = 128;
+const STORE_USES_EVERY: Duration = Duration::from_secs(1);
+const USES_PER_TRANSACTION: usize = 128;
 /// Requests that are checked at once, and the pause between such steps. A transaction deletes less than twice as many.
-const REQUESTS_AT_ONCE: usize = claviger_core::txn::WRITES_MAX / 2;
-const STEP_EVERY: Duration = Duration::from_millis(20);
+const REQUESTS_PER_EXPIRY_STEP: usize = claviger_core::txn::WRITES_MAX / 2;
+const EXPIRY_STEP_PAUSE: Duration = Duration::from_millis(20);
 
 /// Starts the node's periodic tasks. Each ends when the node is dropped.
-pub(crate) fn start(unsealer: &Arc<Unsealer>, health: Health) {
+pub(crate) fn start(unsealer: &Arc<Unsealer>, health: GrpcHealth) {
     let service = &unsealer.service;
-    unsealer.audit.start();
-    task(close_left_open(Arc::downgrade(&unsealer.audit)));
-    task(probe_cluster(Arc::downgrade(service)));
-    task(report_health(Arc::downgrade(service), health));
-    task(follow_ledger(Arc::downgrade(unsealer)));
-    task(expire_requests(Arc::downgrade(service)));
-    task(finish_resharing(Arc::downgrade(unsealer)));
-    task(probe(Arc::downgrade(unsealer)));
-    task(attend(Arc::downgrade(unsealer)));
-    task(gather(Arc::downgrade(unsealer)));
-    task(follow_terms(Arc::downgrade(unsealer)));
-    task(raise_feature_level(Arc::downgrade(&unsealer.membership)));
-    task(crate::key_schedule::run(Arc::downgrade(service)));
-    task(store_last_use(Arc::downgrade(service)));
-    task(keep_time(Arc::downgrade(service)));
-    task(join(unsealer.membership.clone()));
+    unsealer.audit.start_background_tasks();
+    spawn_detached(complete_interrupted_audit_records(Arc::downgrade(&unsealer.audit)));
+    spawn_detached(probe_cluster_loop(Arc::downgrade(service)));
+    spawn_detached(report_health_loop(Arc::downgrade(service), health));
+    spawn_detached(follow_ledger(Arc::downgrade(unsealer)));
+    spawn_detached(expire_requests_loop(Arc::downgrade(service)));
+    spawn_detached(finish_resharing_loop(Arc::downgrade(unsealer)));
+    spawn_detached(probe_hsm_loop(Arc::downgrade(unsealer)));
+    spawn_detached(auto_unseal_loop(Arc::downgrade(unsealer)));
+    spawn_detached(merge_ceremonies_loop(Arc::downgrade(unsealer)));
+    spawn_detached(maintain_barrier_terms_loop(Arc::downgrade(unsealer)));
+    spawn_detached(raise_feature_level_loop(Arc::downgrade(&unsealer.membership)));
+    spawn_detached(crate::key_schedule::scan_loop(Arc::downgrade(service)));
+    spawn_detached(store_last_use_loop(Arc::downgrade(service)));
+    spawn_detached(check_clocks_loop(Arc::downgrade(service)));
+    spawn_detached(join_cluster_if_ticket_given(unsealer.membership.clone()));
 }
 
 /// Keeps the service alive until the node belongs to a cluster; it can do nothing else before.
-async fn join(membership: Arc<Membership>) {
+async fn join_cluster_if_ticket_given(membership: Arc<Membership>) {
     if let Some(ticket) = &membership.service.config.ticket {
         membership.join(ticket).await;
     }
@@ -67,38 +67,39 @@ async fn join(membership: Arc<Membership>) {
 
 /// Activates new shares that all holders have accepted. A node does so at once if it recorded the last consent or is
 /// the leader. Other nodes do so if the shares are still pending at the next check, because the leader may be sealed.
-async fn finish_resharing(unsealer: Weak<Unsealer>) {
-    let Some(agreed) = unsealer.upgrade().map(|unsealer| unsealer.agreed.clone()) else { return };
-    let mut waited = false;
+async fn finish_resharing_loop(unsealer: Weak<Unsealer>) {
+    let Some(agreed) = unsealer.upgrade().map(|unsealer| unsealer.reshare_agreed.clone()) else { return };
+    let mut was_pending = false;
     loop {
-        let told = runtime::timeout(RESHARING_EVERY, agreed.notified()).await.is_ok();
+        let notified = runtime::timeout(RESHARING_CHECK_EVERY, agreed.notified()).await.is_ok();
         let Some(unsealer) = unsealer.upgrade() else { return };
-        let (waits, leads) = (unsealer.new_shares_wait(), unsealer.service.ledger.status().role == RaftRole::Leader);
-        if waits
-            && (told || leads || waited)
+        let (is_pending, is_leader) =
+            (unsealer.has_agreed_shares_to_activate(), unsealer.service.ledger.status().role == RaftRole::Leader);
+        if is_pending
+            && (notified || is_leader || was_pending)
             && let Err(why) = unsealer.finish_resharing().await
         {
             tracing::warn!(%why, "new shares that all holders accepted could not replace the old ones yet; the node \
                                   tries again");
         }
-        waited = waits;
+        was_pending = is_pending;
     }
 }
 
-async fn expire_requests(service: Weak<Service>) {
+async fn expire_requests_loop(service: Weak<Service>) {
     loop {
         runtime::sleep(EXPIRE_EVERY).await;
         let Some(service) = service.upgrade() else { return };
-        if let Err(why) = service.delete_expired().await {
+        if let Err(why) = service.delete_expired_requests_and_approvals().await {
             tracing::debug!(%why, "expired requests wait");
         }
     }
 }
 
 /// Snapshots contain cluster time, so it must advance even if nothing is decided after an outage.
-async fn keep_time(service: Weak<Service>) {
+async fn check_clocks_loop(service: Weak<Service>) {
     loop {
-        runtime::sleep(TIME_EVERY).await;
+        runtime::sleep(CLOCK_CHECK_EVERY).await;
         let Some(service) = service.upgrade() else { return };
         service.clock_watch.read();
         if service.seal.is_open() {
@@ -107,10 +108,12 @@ async fn keep_time(service: Weak<Service>) {
     }
 }
 
-async fn raise_feature_level(membership: Weak<Membership>) {
-    let Some(wanted) = membership.upgrade().map(|membership| membership.service.level_wanted.clone()) else { return };
+async fn raise_feature_level_loop(membership: Weak<Membership>) {
+    let Some(wanted) = membership.upgrade().map(|membership| membership.service.feature_level_wanted.clone()) else {
+        return;
+    };
     loop {
-        let _ = runtime::timeout(LEVEL_EVERY, wanted.notified()).await;
+        let _ = runtime::timeout(FEATURE_LEVEL_CHECK_EVERY, wanted.notified()).await;
         let Some(membership) = membership.upgrade() else { return };
         if let Err(why) = membership.raise_feature_level().await {
             tracing::debug!(%why, "a higher feature level waits");
@@ -118,12 +121,12 @@ async fn raise_feature_level(membership: Weak<Membership>) {
     }
 }
 
-async fn store_last_use(service: Weak<Service>) {
+async fn store_last_use_loop(service: Weak<Service>) {
     loop {
-        runtime::sleep(USES_EVERY).await;
+        runtime::sleep(STORE_USES_EVERY).await;
         let Some(service) = service.upgrade() else { return };
         // After an error the uses stay in the cache, for the next round.
-        while service.store_some_uses().await == Ok(true) {
+        while service.store_batch_of_key_uses().await == Ok(true) {
             runtime::yield_now().await;
         }
     }
@@ -131,77 +134,79 @@ async fn store_last_use(service: Weak<Service>) {
 
 impl Service {
     /// Stores one batch of key uses. Returns true if more uses may be pending.
-    async fn store_some_uses(&self) -> Result<bool, Error> {
+    async fn store_batch_of_key_uses(&self) -> Result<bool, Error> {
         let (uses, txn) = {
-            let (opened, view) = (self.seal.opened()?, self.ledger.view());
-            let uses = opened.key_cache.uses(USES_AT_ONCE);
+            let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+            let uses = opened.key_cache.unstored_uses(USES_PER_TRANSACTION);
             if uses.is_empty() || view.feature_level() < FeatureLevel::KEY_LIFECYCLE {
                 return Ok(false);
             }
-            let txn = decide::note_uses(
+            let txn = decide::record_key_uses(
                 &opened.txn_ctx(&view, self.env.clock.now()),
                 &uses,
-                &mut entropy::drbg(&*self.env.entropy),
+                &mut entropy::new_drbg(&*self.env.entropy),
             )?;
             (uses, txn)
         };
         if let Some(txn) = txn
-            && !self.bookkeeping(txn).await?
+            && !self.try_commit_internal(txn).await?
         {
             return Ok(false);
         }
-        self.seal.opened()?.key_cache.forget_uses(&uses);
-        Ok(uses.len() == USES_AT_ONCE)
+        self.seal.unsealed_keys()?.key_cache.mark_uses_stored(&uses);
+        Ok(uses.len() == USES_PER_TRANSACTION)
     }
 
     /// Deletes all expired requests and approvals. Several nodes do this; one of them is accepted.
-    async fn delete_expired(&self) -> Result<(), Error> {
+    async fn delete_expired_requests_and_approvals(&self) -> Result<(), Error> {
         let (mut after, mut expired) = (None, Vec::new());
         let is_small = buggify!("requests expire in small steps") || mutation!(FewRequestsExpire);
-        let at_once = if is_small { 4 } else { REQUESTS_AT_ONCE };
+        let step_size = if is_small { 4 } else { REQUESTS_PER_EXPIRY_STEP };
         loop {
             let txn = {
-                let (opened, view) = (self.seal.opened()?, self.ledger.view());
+                let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
                 let txn_ctx = opened.txn_ctx(&view, self.env.clock.now());
                 let found;
-                (found, after) = decide::expired_requests(&txn_ctx, after, at_once);
+                (found, after) = decide::find_expired_requests(&txn_ctx, after, step_size);
                 expired.extend(found);
-                let is_full = expired.len() >= at_once || after.is_none();
+                let is_full = expired.len() >= step_size || after.is_none();
                 let batch = if is_full { std::mem::take(&mut expired) } else { Vec::new() };
-                decide::delete_requests(&txn_ctx, &batch, &mut entropy::drbg(&*self.env.entropy))
+                decide::delete_requests(&txn_ctx, &batch, &mut entropy::new_drbg(&*self.env.entropy))
             };
             if let Some(txn) = txn {
-                self.bookkeeping(txn).await?;
+                self.try_commit_internal(txn).await?;
             }
             if after.is_none() || mutation!(FewRequestsExpire) {
                 break;
             }
-            runtime::sleep(STEP_EVERY).await;
+            runtime::sleep(EXPIRY_STEP_PAUSE).await;
         }
-        let petitions = {
-            let (opened, view) = (self.seal.opened()?, self.ledger.view());
+        let approvals_txn = {
+            let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
             let txn_ctx = opened.txn_ctx(&view, self.env.clock.now());
-            decide::expire_approvals(&txn_ctx, &mut entropy::drbg(&*self.env.entropy))?
+            decide::expire_approvals(&txn_ctx, &mut entropy::new_drbg(&*self.env.entropy))?
         };
-        if let Some(txn) = petitions {
-            self.bookkeeping(txn).await?;
+        if let Some(txn) = approvals_txn {
+            self.try_commit_internal(txn).await?;
         }
         Ok(())
     }
 }
 
-async fn probe_cluster(service: Weak<Service>) {
+async fn probe_cluster_loop(service: Weak<Service>) {
     loop {
         let Some(service) = service.upgrade() else { return };
-        let pause = if service.probe_cluster().await { PROBE_EVERY } else { PROBE_AGAIN };
+        let pause = if service.probe_cluster().await { PROBE_EVERY } else { PROBE_RETRY_DELAY };
         drop(service);
         runtime::sleep(pause).await;
     }
 }
 
 /// Passes the node's health on to the clients that watch it. A change of the seal or of the audit log is passed on at once.
-async fn report_health(service: Weak<Service>, health: Health) {
-    let Some((mut open, mut usable)) = service.upgrade().map(|s| (s.seal.follow(), s.audit_log.follow_usable())) else {
+async fn report_health_loop(service: Weak<Service>, health: GrpcHealth) {
+    let Some((mut open, mut usable)) =
+        service.upgrade().map(|s| (s.seal.subscribe(), s.audit_log.subscribe_to_writability()))
+    else {
         return;
     };
     let mut reported = false;
@@ -218,9 +223,9 @@ async fn report_health(service: Weak<Service>, health: Health) {
 
 /// Completes the audit records that a crash left without an outcome, when the node first opens after its start. The
 /// running process completes its own records.
-async fn close_left_open(audit: Weak<AuditManager>) {
+async fn complete_interrupted_audit_records(audit: Weak<AuditManager>) {
     let Some((mut open, mut usable)) =
-        audit.upgrade().map(|a| (a.service.seal.follow(), a.service.audit_log.follow_usable()))
+        audit.upgrade().map(|a| (a.service.seal.subscribe(), a.service.audit_log.subscribe_to_writability()))
     else {
         return;
     };
@@ -228,7 +233,7 @@ async fn close_left_open(audit: Weak<AuditManager>) {
         let now_open = *open.borrow_and_update();
         drop(usable.borrow_and_update());
         let Some(audit) = audit.upgrade() else { return };
-        if now_open && settled(audit.close_left_open().await) {
+        if now_open && is_ok_or_warn(audit.resolve_leftover_intents().await) {
             return;
         }
         drop(audit);
@@ -238,31 +243,31 @@ async fn close_left_open(audit: Weak<AuditManager>) {
     }
 }
 
-fn settled(closed: Result<(), Error>) -> bool {
-    if let Err(why) = &closed {
+fn is_ok_or_warn(result: Result<(), Error>) -> bool {
+    if let Err(why) = &result {
         tracing::warn!(%why, "calls that a crash interrupted get their outcome in the audit book at the next opening");
     }
-    closed.is_ok()
+    result.is_ok()
 }
 
 /// Follows the ledger: binds the audit log to its cluster, and opens a static slot.
 async fn follow_ledger(unsealer: Weak<Unsealer>) {
-    let Some(mut revision) = unsealer.upgrade().map(|s| s.service.ledger.subscribe()) else { return };
+    let Some(mut position) = unsealer.upgrade().map(|s| s.service.ledger.subscribe()) else { return };
     loop {
-        revision.borrow_and_update();
+        position.borrow_and_update();
         let Some(unsealer) = unsealer.upgrade() else { return };
-        let again = unsealer.open_static().await;
+        let must_retry = unsealer.try_open_with_static_key().await;
         if let Some(lineage) = unsealer.service.ledger.lineage()
-            && let Err(why) = unsealer.service.audit_log.belong(lineage)
+            && let Err(why) = unsealer.service.audit_log.bind_to_cluster(lineage)
         {
             tracing::error!(%why, "the audit book cannot be written");
         }
         drop(unsealer);
-        let news = match again {
-            true => runtime::timeout(STATIC_AGAIN, revision.changed()).await.unwrap_or(Ok(())),
-            false => revision.changed().await,
+        let changed = match must_retry {
+            true => runtime::timeout(STATIC_UNSEAL_RETRY_DELAY, position.changed()).await.unwrap_or(Ok(())),
+            false => position.changed().await,
         };
-        if news.is_err() {
+        if changed.is_err() {
             return;
         }
     }
@@ -271,16 +276,19 @@ async fn follow_ledger(unsealer: Weak<Unsealer>) {
 impl Unsealer {
     /// Opens the node with its static key, once the cluster is initialized. True if it must be tried again, because the node's state is not
     /// confirmed yet.
-    async fn open_static(&self) -> bool {
+    async fn try_open_with_static_key(&self) -> bool {
         let Some(key) = self.service.config.unseal.static_key() else { return false };
-        if self.service.seal.is_open() || self.sealed_by_hand() || self.service.ledger.view().head().is_none() {
+        if self.service.seal.is_open()
+            || self.was_seal_requested()
+            || self.service.ledger.view().newest_config().is_none()
+        {
             return false;
         }
-        if let Err(why) = self.ready_to_open().await {
+        if let Err(why) = self.check_ready_to_open().await {
             tracing::warn!(%why, "the key file cannot open the node yet");
             return true;
         }
-        if let Err(why) = self.open_by_file(key) {
+        if let Err(why) = self.open_with_key_file(key) {
             tracing::error!(%why, "the key file does not open the node");
         }
         false

@@ -1,6 +1,6 @@
 //! Fuzz targets for callers' requests and peers' messages. The test below runs them over seeds and mutants; `make fuzz` searches further.
 
-use crate::api::fuzz::{many, words};
+use crate::api::fuzz::{fuzz_batches_and_streams, fuzz_unary_requests};
 use claviger_proto::peer::v1 as peer;
 use claviger_proto::v1;
 use prost::Message;
@@ -9,10 +9,11 @@ use prost::Message;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// The targets of this crate.
-pub const TARGETS: &[Target] = &[("requests", words), ("items", many), ("seal-frames", seal_frames)];
+pub const TARGETS: &[Target] =
+    &[("requests", fuzz_unary_requests), ("items", fuzz_batches_and_streams), ("seal-frames", fuzz_peer_seal_messages)];
 
 const KEY: &str = "tenants/acme/keys/backup";
-const WHO: &str = "spiffe://acme.example/claviger/service/app";
+const IDENTITY: &str = "spiffe://acme.example/claviger/service/app";
 
 /// Seed inputs, in addition to the test vectors of the formats.
 pub fn seeds() -> Vec<Vec<u8>> {
@@ -28,20 +29,20 @@ pub fn seeds() -> Vec<Vec<u8>> {
         read,
         version: 0,
     };
-    let unread = v1::EncryptRequest { read: None, ..encrypt.clone() };
-    let batch = v1::BatchEncryptRequest { requests: vec![unread.clone(), unread], read };
+    let without_read_options = v1::EncryptRequest { read: None, ..encrypt.clone() };
+    let batch = v1::BatchEncryptRequest { requests: vec![without_read_options.clone(), without_read_options], read };
     let item = |req| v1::PipelineRequest { id: 1, ask: Some(req) };
     let grant = v1::KeyGrant { key: "tenants/acme/keys/*".into(), encrypt: true, ..Default::default() };
     let kinds = vec![v1::RoleKind::KeyUser.into()];
-    let role = Some(v1::Role { identity: WHO.into(), kinds, keys: vec![grant], revision: 0 });
+    let role = Some(v1::Role { identity: IDENTITY.into(), kinds, keys: vec![grant], revision: 0 });
     let labels = [("env".to_owned(), "prod".to_owned())].into();
     let request_id = vec![9; 16].into();
     let create = v1::CreateKeyRequest { name: name(), algorithm: 1, labels, request_id, ..Default::default() };
     let list = v1::ListKeysRequest { parent: "tenants/acme".into(), page_size: 10, ..Default::default() };
     let signing_key = vec![7; 32].into();
     let duties = vec![8; 64].into();
-    let custodian = v1::CustodianKeys { identity: WHO.into(), recipient: "age1".into(), signing_key, duties };
-    let administrators = vec![WHO.into()];
+    let custodian = v1::CustodianKeys { identity: IDENTITY.into(), recipient: "age1".into(), signing_key, duties };
+    let administrators = vec![IDENTITY.into()];
     let initialize = v1::InitializeRequest {
         threshold: 1,
         custodians: vec![custodian],
@@ -54,10 +55,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let presence = vec![5; 64].into();
     let offer = v1::OfferShareRequest { ceremony, index: 1, sealed_share, proof, presence, stays: true };
     let start = v1::EncryptStreamStart { name: name(), context: context.clone(), min_revision: 7 };
-    let seals = |part| v1::EncryptStreamRequest { part: Some(part) };
+    let encrypt_frame = |part| v1::EncryptStreamRequest { part: Some(part) };
     let header = vec![4; 112].into();
     let start_opening = v1::DecryptStreamStart { name: name(), context, header, min_revision: 7 };
-    let opens = |part| v1::DecryptStreamRequest { part: Some(part) };
+    let decrypt_frame = |part| v1::DecryptStreamRequest { part: Some(part) };
     let joins = v1::CreateJoinTicketRequest { node: 4, good_for_seconds: 60, request_id: vec![9; 16].into() };
     let hello = peer::RootRequest { step: Some(peer::root_request::Step::Hello(peer::Hello::default())) };
     vec![
@@ -71,30 +72,30 @@ pub fn seeds() -> Vec<Vec<u8>> {
         list.encode_to_vec(),
         initialize.encode_to_vec(),
         offer.encode_to_vec(),
-        seals(v1::encrypt_stream_request::Part::Start(start)).encode_to_vec(),
-        seals(v1::encrypt_stream_request::Part::Plaintext(vec![5; 40].into())).encode_to_vec(),
-        opens(v1::decrypt_stream_request::Part::Start(start_opening)).encode_to_vec(),
-        opens(v1::decrypt_stream_request::Part::Ciphertext(vec![6; 40].into())).encode_to_vec(),
+        encrypt_frame(v1::encrypt_stream_request::Part::Start(start)).encode_to_vec(),
+        encrypt_frame(v1::encrypt_stream_request::Part::Plaintext(vec![5; 40].into())).encode_to_vec(),
+        decrypt_frame(v1::decrypt_stream_request::Part::Start(start_opening)).encode_to_vec(),
+        decrypt_frame(v1::decrypt_stream_request::Part::Ciphertext(vec![6; 40].into())).encode_to_vec(),
         joins.encode_to_vec(),
         hello.encode_to_vec(),
     ]
 }
 
-fn message<M: Message + Default + PartialEq>(bytes: &[u8]) {
+fn assert_round_trips<M: Message + Default + PartialEq>(bytes: &[u8]) {
     let Ok(message) = M::decode(bytes) else { return };
     let again = M::decode(&message.encode_to_vec()[..]).ok();
     assert!(again == Some(message), "{} changes on its way", std::any::type_name::<M>());
 }
 
-fn seal_frames(bytes: &[u8]) {
-    message::<peer::FoundRequest>(bytes);
-    message::<peer::FoundResponse>(bytes);
-    message::<peer::CeremonyRequest>(bytes);
-    message::<peer::CeremonyResponse>(bytes);
-    message::<peer::RootRequest>(bytes);
-    message::<peer::RootResponse>(bytes);
-    message::<peer::StatusResponse>(bytes);
-    message::<peer::JoinRequest>(bytes);
+fn fuzz_peer_seal_messages(bytes: &[u8]) {
+    assert_round_trips::<peer::FoundRequest>(bytes);
+    assert_round_trips::<peer::FoundResponse>(bytes);
+    assert_round_trips::<peer::CeremonyRequest>(bytes);
+    assert_round_trips::<peer::CeremonyResponse>(bytes);
+    assert_round_trips::<peer::RootRequest>(bytes);
+    assert_round_trips::<peer::RootResponse>(bytes);
+    assert_round_trips::<peer::StatusResponse>(bytes);
+    assert_round_trips::<peer::JoinRequest>(bytes);
 }
 
 #[cfg(test)]
@@ -102,15 +103,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holds_for_seeds_and_mutants() {
-        claviger_fuzz::exercise(TARGETS, &seeds(), 4_000);
+    fn fuzz_targets_pass_on_seeds_and_mutants() {
+        claviger_fuzz::run_targets(TARGETS, &seeds(), 4_000);
     }
 
     #[test]
-    fn seeds_are_read() {
+    fn every_seed_decodes() {
         let seeds = seeds();
         let (peers, callers) = seeds.split_last().unwrap();
-        assert!(callers.iter().all(|seed| crate::api::fuzz::understood(seed)));
+        assert!(callers.iter().all(|seed| crate::api::fuzz::is_valid_request(seed)));
         assert!(peer::RootRequest::decode(&peers[..]).unwrap().step.is_some());
     }
 }

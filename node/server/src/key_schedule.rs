@@ -17,160 +17,165 @@ use claviger_env::{entropy, runtime};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-const WALK_EVERY: Duration = Duration::from_secs(3_600);
+const SCAN_EVERY: Duration = Duration::from_secs(3_600);
 /// Time between attempts while the node is sealed or has no majority.
-const AGAIN_AFTER: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Reading so many keys takes about as long as one call.
-const KEYS_AT_ONCE: usize = 128;
-const STEP_EVERY: Duration = Duration::from_millis(20);
+const KEYS_PER_STEP: usize = 128;
+const STEP_PAUSE: Duration = Duration::from_millis(20);
 
 /// Scans the keys periodically, until the node is dropped.
-pub(crate) async fn run(service: Weak<Service>) {
-    let Some(longest) = service.upgrade().map(|service| service.config.period_min) else { return };
-    let (mut pause, mut was_open) = (AGAIN_AFTER, false);
+pub(crate) async fn scan_loop(service: Weak<Service>) {
+    let Some(pause_max) = service.upgrade().map(|service| service.config.period_min) else { return };
+    let (mut pause, mut was_open) = (RETRY_DELAY, false);
     loop {
-        runtime::sleep(pause.min(longest)).await;
+        runtime::sleep(pause.min(pause_max)).await;
         let Some(service) = service.upgrade() else { return };
-        let walked = Walk { service: &service, destroys: was_open, clocks: None }.run().await;
-        was_open = walked.is_ok() || (was_open && service.seal.is_open());
-        pause = if walked.is_ok() { WALK_EVERY } else { AGAIN_AFTER };
-        if let Err(Error::Internal(why)) = walked {
+        let result = ScheduleScan { service: &service, may_destroy: was_open, clocks: None }.run().await;
+        was_open = result.is_ok() || (was_open && service.seal.is_open());
+        pause = if result.is_ok() { SCAN_EVERY } else { RETRY_DELAY };
+        if let Err(Error::Internal(why)) = result {
             tracing::error!(%why, "keys cannot be rotated and destroyed by schedule");
         }
     }
 }
 
-struct Walk<'a> {
+struct ScheduleScan<'a> {
     service: &'a Arc<Service>,
     /// False in the first scan after the node was opened. Operators then have an hour to restore versions that became
     /// due while they could not act, or that are due again in a restored snapshot.
-    destroys: bool,
+    may_destroy: bool,
     /// The voters' clocks. Fetched once per scan, because each fetch takes a second if a voter is down.
     clocks: Option<VoterClocks>,
 }
 
-impl Walk<'_> {
+impl ScheduleScan<'_> {
     /// After a failure it changes nothing more, but goes on counting the keys that are overdue.
     async fn run(mut self) -> Result<(), Error> {
-        let (service, mut after, mut overdue, mut served) = (self.service, None, 0, Ok(true));
+        let (service, mut after, mut overdue, mut rotated) = (self.service, None, 0, Ok(true));
         let mut unreadable = 0;
         while !service.ledger.is_rehearsal() {
-            let now = self.now();
-            let keys =
-                decide::keys_after(&service.seal.opened()?.txn_ctx(&service.ledger.view(), now), after, KEYS_AT_ONCE);
+            let now = self.now_without_leap();
+            let keys = decide::scan_keys(
+                &service.seal.unsealed_keys()?.txn_ctx(&service.ledger.view(), now),
+                after,
+                KEYS_PER_STEP,
+            );
             unreadable += keys.iter().filter(|(_, key)| key.is_err()).count() as i64;
             for key in keys.iter().filter_map(|(_, key)| key.as_ref().ok()) {
-                let is_due = key.is_rotation_due(now) || key.due_for_destruction(now).next().is_some();
-                if served.is_ok() && (is_due || key.is_rotation_too_far(now)) {
-                    served = self.serve(key).await;
+                let is_due = key.is_rotation_due(now) || key.versions_due_for_destruction(now).next().is_some();
+                if rotated.is_ok() && (is_due || key.is_rotation_too_far_ahead(now)) {
+                    rotated = self.apply_key_schedule(key).await;
                     // A fault of one key must not stop the others.
-                    if let Err(Error::Internal(why)) = &served {
+                    if let Err(Error::Internal(why)) = &rotated {
                         tracing::error!(key = %key.id, %why, "a key cannot be rotated or destroyed by schedule");
-                        (served, unreadable) = (Ok(false), unreadable + 1);
+                        (rotated, unreadable) = (Ok(false), unreadable + 1);
                     }
                 }
-                overdue += i64::from(served != Ok(true) && key.is_rotation_due(UnixMs(now.0.saturating_sub(DAY_MS))));
+                overdue += i64::from(rotated != Ok(true) && key.is_rotation_due(UnixMs(now.0.saturating_sub(DAY_MS))));
             }
-            if keys.len() < KEYS_AT_ONCE {
+            if keys.len() < KEYS_PER_STEP {
                 break;
             }
-            after = keys.last().map(|(place, _)| *place);
-            runtime::sleep(STEP_EVERY).await;
+            after = keys.last().map(|(record_key, _)| *record_key);
+            runtime::sleep(STEP_PAUSE).await;
         }
         service.metrics.rotation_overdue.set(overdue);
         service.metrics.keys_unreadable.set(unreadable);
         if unreadable > 0 {
             tracing::error!(keys = unreadable, "the records of some keys cannot be read; the schedule skips them");
         }
-        served?;
-        self.delete_objects().await
+        rotated?;
+        self.delete_due_objects().await
     }
 
     /// Deletes the material of destroyed objects whose wait is over.
-    async fn delete_objects(&mut self) -> Result<(), Error> {
+    async fn delete_due_objects(&mut self) -> Result<(), Error> {
         let (service, mut after) = (self.service, None);
         while !service.ledger.is_rehearsal() {
-            let now = self.now();
-            let found = decide::restorable_objects_after(
-                &service.seal.opened()?.txn_ctx(&service.ledger.view(), now),
+            let now = self.now_without_leap();
+            let found = decide::scan_restorable_objects(
+                &service.seal.unsealed_keys()?.txn_ctx(&service.ledger.view(), now),
                 after,
-                KEYS_AT_ONCE,
+                KEYS_PER_STEP,
             );
-            for (place, _) in found.iter().filter(|(_, one)| one.is_none()) {
-                tracing::error!(record = ?place, "the record of a destroyed object cannot be read, so its material stays");
+            for (record_key, _) in found.iter().filter(|(_, one)| one.is_none()) {
+                tracing::error!(record = ?record_key, "the record of a destroyed object cannot be read, so its material stays");
             }
             for due in found.iter().filter_map(|(_, one)| one.as_ref()).filter(|one| one.until <= now) {
-                let (clocks, path) = (self.clocks().await?, &due.object.path);
-                match self.delay() {
-                    None => carry_out(service, Due::Object(path), clocks).await?,
+                let (clocks, path) = (self.cached_voter_clocks().await?, &due.object.path);
+                match self.destruction_delay() {
+                    None => commit_scheduled_change(service, ScheduledChange::Object(path), clocks).await?,
                     Some(when) => {
                         tracing::warn!(object = %path.id, "the material of an object will be deleted {when}; `claviger object restore` prevents that")
                     }
                 }
             }
-            if found.len() < KEYS_AT_ONCE {
+            if found.len() < KEYS_PER_STEP {
                 break;
             }
-            after = found.last().map(|(place, _)| *place);
-            runtime::sleep(STEP_EVERY).await;
+            after = found.last().map(|(record_key, _)| *record_key);
+            runtime::sleep(STEP_PAUSE).await;
         }
         Ok(())
     }
 
     /// This node's time, without a recent leap ahead.
-    fn now(&self) -> UnixMs {
+    fn now_without_leap(&self) -> UnixMs {
         let clock = self.service.clock_watch.read();
-        if ignores_leaps() { clock.now } else { clock.earlier() }
+        if mutation_ignores_clock_leaps() { clock.now } else { clock.earliest_time() }
     }
 
-    async fn clocks(&mut self) -> Result<VoterClocks, Error> {
-        let now = self.now();
+    async fn cached_voter_clocks(&mut self) -> Result<VoterClocks, Error> {
+        let now = self.now_without_leap();
         Ok(match self.clocks {
-            _ if mutation!(DestroyedByOneClock) => VoterClocks { earliest: now, latest: now, leapt: false },
+            _ if mutation!(DestroyedByOneClock) => VoterClocks { earliest: now, latest: now, jumped: false },
             Some(known) => known,
-            None => *self.clocks.insert(self.service.voter_clocks().await.ok_or(UnavailableReason::NoQuorum)?),
+            None => *self.clocks.insert(self.service.query_voter_clocks().await.ok_or(UnavailableReason::NoQuorum)?),
         })
     }
 
     /// When destruction will happen, as text for the log, if it must wait now. Call this after fetching the voters'
     /// clocks, so that it sees a leap that happened before they answered.
-    fn delay(&self) -> Option<&'static str> {
+    fn destruction_delay(&self) -> Option<&'static str> {
         // A node that has started since the leap has not seen it.
         let leapt =
-            self.service.clock_watch.read().since_leap.is_some() || self.clocks.is_some_and(|voters| voters.leapt);
-        if leapt && !ignores_leaps() {
+            self.service.clock_watch.read().since_jump.is_some() || self.clocks.is_some_and(|voters| voters.jumped);
+        if leapt && !mutation_ignores_clock_leaps() {
             return Some("a day after the last leap of a clock");
         }
-        (!self.destroys).then_some("within an hour")
+        (!self.may_destroy).then_some("within an hour")
     }
 
     /// Destroys the key's due versions first, which makes room for a new version, and then rotates the key if that is
     /// due. Returns true if the key was rotated.
-    async fn serve(&mut self, key: &KeyRecord) -> Result<bool, Error> {
-        let (mut clocks, service) = (self.clocks().await?, self.service);
-        for version in key.due_for_destruction(clocks.earliest.min(self.now())).map(|version| version.number) {
-            match self.delay() {
-                None => carry_out(service, Due::Destruction(key, version), clocks).await?,
+    async fn apply_key_schedule(&mut self, key: &KeyRecord) -> Result<bool, Error> {
+        let (mut clocks, service) = (self.cached_voter_clocks().await?, self.service);
+        for version in
+            key.versions_due_for_destruction(clocks.earliest.min(self.now_without_leap())).map(|version| version.number)
+        {
+            match self.destruction_delay() {
+                None => commit_scheduled_change(service, ScheduledChange::Destruction(key, version), clocks).await?,
                 Some(when) => {
                     tracing::warn!(key = %key.id, version, "a key version will be destroyed {when}; `claviger key restore` prevents that")
                 }
             }
         }
         let own = service.clock_watch.read();
-        if own.is_settled() && key.is_rotation_too_far(clocks.latest) {
-            carry_out(service, Due::Rescheduling(key), clocks).await?;
+        if own.is_settled() && key.is_rotation_too_far_ahead(clocks.latest) {
+            commit_scheduled_change(service, ScheduledChange::Rescheduling(key), clocks).await?;
         }
-        if own.since_leap.is_some() && !ignores_leaps() {
+        if own.since_jump.is_some() && !mutation_ignores_clock_leaps() {
             clocks = VoterClocks {
-                earliest: clocks.earliest.min(own.steady),
-                latest: clocks.latest.min(own.steady),
+                earliest: clocks.earliest.min(own.without_jumps),
+                latest: clocks.latest.min(own.without_jumps),
                 ..clocks
             };
         }
         if !key.is_rotation_due(clocks.earliest) {
             return Ok(false);
         }
-        match carry_out(service, Due::Rotation(key), clocks).await {
+        match commit_scheduled_change(service, ScheduledChange::Rotation(key), clocks).await {
             // `Overloaded`: no new RSA key could be generated in time.
             Err(why @ (Error::InvalidRequest(_) | Error::Unavailable(UnavailableReason::Overloaded))) => {
                 tracing::warn!(key = %key.id, %why, "a key cannot be rotated by schedule");
@@ -181,13 +186,13 @@ impl Walk<'_> {
     }
 }
 
-fn ignores_leaps() -> bool {
+fn mutation_ignores_clock_leaps() -> bool {
     mutation!(LeapIgnored) || mutation!(DestroyedByOneClock)
 }
 
 /// A change that the schedule makes.
 #[derive(Clone, Copy)]
-enum Due<'a> {
+enum ScheduledChange<'a> {
     Rotation(&'a KeyRecord),
     Rescheduling(&'a KeyRecord),
     /// Destroys the version with this number.
@@ -198,53 +203,64 @@ enum Due<'a> {
 
 /// Commits a scheduled change. It is audited like the equivalent API call, but without a caller. No audit record is
 /// written if another node made the change first.
-async fn carry_out(service: &Arc<Service>, due: Due<'_>, clocks: VoterClocks) -> Result<(), Error> {
-    if service.audit_log.failed() {
+async fn commit_scheduled_change(
+    service: &Arc<Service>,
+    due: ScheduledChange<'_>,
+    clocks: VoterClocks,
+) -> Result<(), Error> {
+    if service.audit_log.is_unwritable() {
         return Err(UnavailableReason::AuditLogFull.into());
     }
     let (operation, subject) = match due {
-        Due::Rotation(key) => (Operation::RotateKey, key.name.to_string()),
-        Due::Rescheduling(key) => (Operation::UpdateKey, key.name.to_string()),
-        Due::Destruction(key, _) => (Operation::DestroyKeyVersion, key.name.to_string()),
-        Due::Object(path) => (Operation::DestroyObject, path.to_string()),
+        ScheduledChange::Rotation(key) => (Operation::RotateKey, key.name.to_string()),
+        ScheduledChange::Rescheduling(key) => (Operation::UpdateKey, key.name.to_string()),
+        ScheduledChange::Destruction(key, _) => (Operation::DestroyKeyVersion, key.name.to_string()),
+        ScheduledChange::Object(path) => (Operation::DestroyObject, path.to_string()),
     };
-    let ctx = service.attempt(Err(Unauthenticated::NoCertificate), operation).optional();
-    ctx.concerns(subject);
-    if let Due::Destruction(_, number) = due {
-        ctx.changes(vec![subject::version(Some(number))]);
+    let ctx = service.begin_request(Err(Unauthenticated::NoCertificate), operation).without_audit_on_drop();
+    ctx.set_subject(subject);
+    if let ScheduledChange::Destruction(_, number) = due {
+        ctx.set_details(vec![subject::for_version(Some(number))]);
     }
-    let intent = ctx.intent();
-    let decided = match (decide_due(service, due, clocks, &intent, None).await, due) {
-        (Err(why), Due::Rotation(key)) if why == NEEDS_RSA_KEY => {
+    let intent = ctx.intent_record();
+    let decided = match (decide_scheduled_change(service, due, clocks, &intent, None).await, due) {
+        (Err(why), ScheduledChange::Rotation(key)) if why == NEEDS_RSA_KEY => {
             let rsa_key = service.workers.generate_rsa(key.algorithm, service.config.request_wait).await?;
-            decide_due(service, due, clocks, &intent, Some(&rsa_key)).await
+            decide_scheduled_change(service, due, clocks, &intent, Some(&rsa_key)).await
         }
         (decided, _) => decided,
     };
     let Some(txn) = decided? else { return Ok(()) };
-    ctx.proposed(txn.id, &intent);
-    let Some(accepted) = service.commit(txn).await.transpose() else { return Ok(()) };
-    let outcome = accepted.map(|revision| ctx.reflects(revision));
-    ctx.close(outcome).await.into_inner()
+    ctx.set_proposed_txn(txn.id, &intent);
+    let Some(accepted) = service.try_commit(txn).await.transpose() else { return Ok(()) };
+    let outcome = accepted.map(|revision| ctx.set_revision(revision));
+    ctx.audit_answer(outcome).await.into_inner()
 }
 
-async fn decide_due(
+async fn decide_scheduled_change(
     service: &Service,
-    due: Due<'_>,
+    due: ScheduledChange<'_>,
     clocks: VoterClocks,
     intent: &AuditRecord,
     rsa_key: Option<&SecretBytes>,
 ) -> Result<Option<Txn>, Error> {
-    let (reading, clock) = (service.reading(ReadOptions::default()).await?, service.clock_watch.read());
-    let txn_ctx =
-        TxnContext { rsa_key, clock_confirmed: clock.confirmed, ..reading.opened()?.txn_ctx(&reading.view, clock.now) };
-    let metadata = TxnMetadata { request: None, page: Some(intent.to_bytes()) };
-    let drbg = &mut entropy::drbg(&*service.env.entropy);
+    let (read_view, clock) = (service.await_read_view(ReadOptions::default()).await?, service.clock_watch.read());
+    let txn_ctx = TxnContext {
+        rsa_key,
+        clock_confirmed: clock.confirmed,
+        ..read_view.opened()?.txn_ctx(&read_view.ledger, clock.now)
+    };
+    let metadata = TxnMetadata { request: None, audit_record: Some(intent.to_bytes()) };
+    let drbg = &mut entropy::new_drbg(&*service.env.entropy);
     let decision = match due {
-        Due::Object(path) => return Ok(decide::delete_object_due(&txn_ctx, path, clocks, metadata, drbg)?),
-        Due::Rotation(key) => decide::rotate_due(&txn_ctx, &key.name, clocks, metadata, drbg)?,
-        Due::Rescheduling(key) => decide::reschedule(&txn_ctx, &key.name, clocks, metadata, drbg)?,
-        Due::Destruction(key, number) => decide::destroy_due(&txn_ctx, (&key.name, number), clocks, metadata, drbg)?,
+        ScheduledChange::Object(path) => {
+            return Ok(decide::delete_object_material_if_due(&txn_ctx, path, clocks, metadata, drbg)?);
+        }
+        ScheduledChange::Rotation(key) => decide::rotate_key_if_due(&txn_ctx, &key.name, clocks, metadata, drbg)?,
+        ScheduledChange::Rescheduling(key) => decide::reschedule_rotation(&txn_ctx, &key.name, clocks, metadata, drbg)?,
+        ScheduledChange::Destruction(key, number) => {
+            decide::destroy_version_if_due(&txn_ctx, (&key.name, number), clocks, metadata, drbg)?
+        }
     };
     Ok(decision.map(|decision| decision.txn))
 }

@@ -11,6 +11,7 @@ mod background;
 pub mod fuzz;
 mod key_cache;
 mod key_schedule;
+mod ledger_observer;
 pub mod membership;
 mod metrics;
 mod node;
@@ -21,13 +22,12 @@ mod session;
 #[cfg(test)]
 mod test_cluster;
 pub mod unsealer;
-mod watcher;
 
-pub use api::{ANSWER_STREAMS, Connection, REQUEST_STREAMS, Sending, Sent, Unread};
+pub use api::{ClientConnection, REQUEST_STREAMS, RESPONSE_STREAMS, SendGuard, SendKind, SendTracker};
 pub use audit::AuditLogFailed;
-pub use authorizer::{Leaf, read_leaf};
-pub use key_cache::{Decrypted, Encrypted, Exported, PublicKey, ReEncrypted, Signed};
+pub use authorizer::{LeafCertificate, parse_leaf_certificate};
+pub use key_cache::{DecryptOutput, EncryptOutput, ExportedKeyVersion, PublicKey, ReEncryptOutput, VersionedSignature};
 pub use metrics::Metrics;
-pub use node::{Ended, Env, Node, NodeConfig, StartFailed, Timings, Unseal};
-pub use session::{CallFailed, Session};
-pub use unsealer::{InitOutcome, InitRequest, Module};
+pub use node::{LedgerEnv, LedgerTimings, Node, NodeConfig, NodeExit, NodeStartFailed, UnsealMethod};
+pub use session::{ServiceError, Session};
+pub use unsealer::{InitOutcome, InitRequest, NodeHsm};

@@ -1,30 +1,30 @@
 //! Builds a running node from an environment and a configuration. The only place that connects the parts.
 
-use crate::api::{self, Connection, Health};
+use crate::api::{self, ClientConnection, GrpcHealth};
 use crate::audit::{AuditLog, AuditLogFailed, AuditManager};
 use crate::authorizer::Authorizer;
 use crate::background;
+use crate::ledger_observer::LedgerObserver;
 use crate::membership::Membership;
-use crate::metrics::{Metrics, Now};
-use crate::peers::PeerHandler;
+use crate::metrics::{Metrics, NodeMetricsSample};
+use crate::peers::NodePeerHandler;
 use crate::seal::Seal;
-use crate::service::{CallerLimit, OfCallers, Service, Workers};
-use crate::unsealer::{InitOutcome, InitRequest, Module, Unsealer};
-use crate::watcher::Watcher;
+use crate::service::{CallerLimit, PerCaller, Service, WorkerPool};
+use crate::unsealer::{InitOutcome, InitRequest, NodeHsm, Unsealer};
 use claviger_core::audit::AuditRecord;
 use claviger_core::crypto::SigningKey;
 use claviger_core::error::Error;
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Identity, KeyHash, NodeId, Segment, VerifyingKey};
 use claviger_core::policy::DeniedRecord;
-use claviger_core::record::View;
+use claviger_core::record::RecordView;
 use claviger_core::secret::Secret32;
-use claviger_core::ticket::Ticket;
-use claviger_env::network::Listener;
+use claviger_core::ticket::JoinTicket;
+use claviger_env::network::PeerListener;
 use claviger_env::runtime;
 use claviger_env::watch;
-pub use claviger_ledger::{Env, Timings};
-use claviger_ledger::{Fatal, Ledger, LedgerConfig, RaftRole, StartFailed as LedgerFailed};
+use claviger_ledger::{FatalError, Ledger, LedgerConfig, RaftRole, StartFailed as LedgerFailed};
+pub use claviger_ledger::{LedgerEnv, LedgerTimings};
 use claviger_proto::DESCRIPTOR_SET;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,32 +34,32 @@ use std::time::Duration;
 use tonic::service::Routes;
 
 /// Longest time that a stopping node waits to store its last audit head, and to transfer its leadership.
-const PARTING_WAIT: Duration = Duration::from_secs(2);
+const SHUTDOWN_STEP_WAIT: Duration = Duration::from_secs(2);
 
-pub enum Unseal {
+pub enum UnsealMethod {
     /// Custodians, in a ceremony.
     Custodians,
     /// A 32-byte key that the node is given at start, for development and tests. Anyone who has it can decrypt everything.
     Static(Secret32),
 }
 
-impl Unseal {
-    pub(crate) fn by_custodians(&self) -> bool {
-        matches!(self, Unseal::Custodians)
+impl UnsealMethod {
+    pub(crate) fn is_by_custodians(&self) -> bool {
+        matches!(self, UnsealMethod::Custodians)
     }
 
     pub(crate) fn static_key(&self) -> Option<Secret32> {
         match self {
-            Unseal::Custodians => None,
-            Unseal::Static(key) => Secret32::copy_from(key.expose()),
+            UnsealMethod::Custodians => None,
+            UnsealMethod::Static(key) => Secret32::copy_from(key.expose()),
         }
     }
 
     /// The name in status answers.
-    pub(crate) fn word(&self) -> &'static str {
+    pub(crate) fn as_str(&self) -> &'static str {
         match self {
-            Unseal::Custodians => "custodians",
-            Unseal::Static(_) => "static",
+            UnsealMethod::Custodians => "custodians",
+            UnsealMethod::Static(_) => "static",
         }
     }
 }
@@ -76,16 +76,16 @@ pub struct NodeConfig {
     pub identity: SigningKey,
     /// The identities that may initialize the cluster.
     pub founders: Vec<Identity>,
-    pub unseal: Unseal,
+    pub unseal: UnsealMethod,
     /// Opens the node without custodians, with the slots that it locks.
-    pub hsm: Option<Module>,
+    pub hsm: Option<NodeHsm>,
     /// True if open peers open a restarted node without custodians.
     pub by_peers: bool,
-    pub timings: Timings,
+    pub timings: LedgerTimings,
     /// True if the audit log is synced before every answer, rather than within 100 ms.
     pub strict_audit: bool,
     /// The minimum time for which audit records are kept. `None` keeps them for ever.
-    pub audit_kept: Option<Duration>,
+    pub audit_retention: Option<Duration>,
     /// True if gRPC reflection is served.
     pub reflection: bool,
     /// The release, for status answers.
@@ -93,7 +93,7 @@ pub struct NodeConfig {
     /// The commit that was built, for status answers.
     pub commit: &'static str,
     /// The process id, for status answers.
-    pub process: u32,
+    pub process_id: u32,
     /// Longest time that one step of a request may wait for the cluster.
     pub request_wait: Duration,
     /// Longest time that a request waits for a leader that a majority follows.
@@ -104,7 +104,7 @@ pub struct NodeConfig {
     /// for tests and trials.
     pub period_min: Duration,
     /// For a node that belongs to no cluster yet.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<JoinTicket>,
 }
 
 impl NodeConfig {
@@ -117,7 +117,7 @@ impl NodeConfig {
 }
 
 #[derive(Debug)]
-pub enum StartFailed {
+pub enum NodeStartFailed {
     /// The ledger does not start with this disk or configuration.
     Ledger(LedgerFailed),
     /// The policy does not say who may call this RPC.
@@ -125,16 +125,16 @@ pub enum StartFailed {
     /// The audit log does not verify, or cannot be written.
     AuditLog(AuditLogFailed),
     /// The member list has another identity key for this node.
-    OtherKey,
+    IdentityKeyMismatch,
 }
 
-impl fmt::Display for StartFailed {
+impl fmt::Display for NodeStartFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            StartFailed::Ledger(why) => why.fmt(f),
-            StartFailed::Matrix(rpc) => write!(f, "no line of the policy's matrix says who may call {rpc}"),
-            StartFailed::AuditLog(why) => write!(f, "the audit book: {why}"),
-            StartFailed::OtherKey => f.write_str(
+            NodeStartFailed::Ledger(why) => why.fmt(f),
+            NodeStartFailed::Matrix(rpc) => write!(f, "no line of the policy's matrix says who may call {rpc}"),
+            NodeStartFailed::AuditLog(why) => write!(f, "the audit book: {why}"),
+            NodeStartFailed::IdentityKeyMismatch => f.write_str(
                 "the key in [tls.peers] is not the key of this data folder, and a node cannot change its key: put the old key back, \
                  and do not stop nodes that still run (runbook renew-certificates)",
             ),
@@ -142,16 +142,16 @@ impl fmt::Display for StartFailed {
     }
 }
 
-impl std::error::Error for StartFailed {}
+impl std::error::Error for NodeStartFailed {}
 
-impl StartFailed {
+impl NodeStartFailed {
     /// True if a restart fails in the same way until an operator has checked the disk.
-    pub fn is_for_people(&self) -> bool {
+    pub fn needs_operator(&self) -> bool {
         match self {
-            StartFailed::Ledger(why) => why.is_for_people(),
-            StartFailed::AuditLog(why) => matches!(why, AuditLogFailed::Broken(_)),
-            StartFailed::OtherKey => true,
-            StartFailed::Matrix(_) => false,
+            NodeStartFailed::Ledger(why) => why.needs_operator(),
+            NodeStartFailed::AuditLog(why) => matches!(why, AuditLogFailed::Broken(_)),
+            NodeStartFailed::IdentityKeyMismatch => true,
+            NodeStartFailed::Matrix(_) => false,
         }
     }
 }
@@ -161,14 +161,14 @@ pub struct Node {
     unsealer: Arc<Unsealer>,
     pub(crate) audit: Arc<AuditManager>,
     membership: Arc<Membership>,
-    health: Health,
-    ended: watch::Receiver<Option<Ended>>,
+    health: GrpcHealth,
+    exit: watch::Receiver<Option<NodeExit>>,
 }
 
 impl Node {
-    pub async fn start(env: Env, config: NodeConfig) -> Result<Node, StartFailed> {
-        api::check_matrix(DESCRIPTOR_SET).map_err(StartFailed::Matrix)?;
-        let (watcher, ended) = Watcher::new();
+    pub async fn start(env: LedgerEnv, config: NodeConfig) -> Result<Node, NodeStartFailed> {
+        api::check_every_rpc_has_rule(DESCRIPTOR_SET).map_err(NodeStartFailed::Matrix)?;
+        let (watcher, exit) = LedgerObserver::new();
         let ledger = Ledger::start(
             LedgerConfig {
                 node: config.node,
@@ -181,14 +181,13 @@ impl Node {
             watcher.clone(),
         )
         .await
-        .map_err(StartFailed::Ledger)?;
+        .map_err(NodeStartFailed::Ledger)?;
         // Check this before opening the audit log: with a different key, the log would be reported as damaged.
-        if ledger
-            .roster()
-            .is_some_and(|roster| roster.member(config.node).is_some_and(|own| own.key != config.identity.public()))
-        {
+        if ledger.member_list().is_some_and(|member_list| {
+            member_list.member(config.node).is_some_and(|own| own.key != config.identity.public_key())
+        }) {
             ledger.shutdown().await;
-            return Err(StartFailed::OtherKey);
+            return Err(NodeStartFailed::IdentityKeyMismatch);
         }
         // Open the audit log after the ledger has checked that the data folder belongs to this node: the audit log of
         // another node must not be changed, nor reported as broken.
@@ -196,7 +195,7 @@ impl Node {
             Ok(audit_log) => audit_log,
             Err(why) => {
                 ledger.shutdown().await;
-                return Err(StartFailed::AuditLog(why));
+                return Err(NodeStartFailed::AuditLog(why));
             }
         };
         let service = Arc::new(Service {
@@ -204,15 +203,15 @@ impl Node {
             seal: Seal::new(ledger.clone()),
             audit_log,
             metrics: Metrics::new(env.clock.now()),
-            workers: Workers::new(),
-            level_wanted: Arc::default(),
+            workers: WorkerPool::new(),
+            feature_level_wanted: Arc::default(),
             has_older_members: AtomicBool::new(false),
-            saving: Arc::default(),
+            snapshot_exports: Arc::default(),
             streams: CallerLimit::for_streams(),
             long_calls: CallerLimit::for_long_calls(),
-            items_of_callers: OfCallers::default(),
+            pipeline_bytes_per_caller: PerCaller::default(),
             clock_watch: crate::service::ClockWatch::new(env.clock.clone()),
-            clocks_asked: tokio::sync::Mutex::default(),
+            clocks_compared_at: tokio::sync::Mutex::default(),
             stopping: watch::channel(false).0,
             reload_failed: AtomicBool::new(false),
             probe_failure: parking_lot::Mutex::default(),
@@ -222,18 +221,18 @@ impl Node {
         });
         let (audit, membership) = (AuditManager::new(service.clone()), Membership::new(service.clone()));
         let unsealer = Unsealer::new(service.clone(), audit.clone(), membership.clone());
-        watcher.bind(&unsealer);
-        let health = Health::sealed().await;
+        watcher.set_unsealer(&unsealer);
+        let health = GrpcHealth::new_not_serving().await;
         // Logs a problem now, and not only when custodians have met: the node votes and stores data, but will refuse to be opened.
-        let _ = audit.check_against_head(&service.ledger.view());
-        service.announce();
+        let _ = audit.check_log_against_ledger_head(&service.ledger.view());
+        service.announce_address();
         background::start(&unsealer, health.clone());
-        Ok(Node { service, unsealer, audit, membership, health, ended })
+        Ok(Node { service, unsealer, audit, membership, health, exit })
     }
 
     /// The gRPC services for callers.
     pub fn routes(&self) -> Routes {
-        api::routes(&self.unsealer, &self.health, self.service.config.reflection)
+        api::build_routes(&self.unsealer, &self.health, self.service.config.reflection)
     }
 
     /// For callers inside the process.
@@ -255,24 +254,24 @@ impl Node {
     }
 
     /// The number of the next record in this node's audit log.
-    pub fn next_audit_record(&self) -> u64 {
+    pub fn next_audit_record_number(&self) -> u64 {
         self.service.audit_log.position().next
     }
 
     /// The records of this node's audit log from number `from` on, as far as they are kept in memory. For the process that runs the node:
     /// this is neither authorised nor recorded.
     pub fn audit_records_from(&self, from: u64) -> Vec<AuditRecord> {
-        self.service.audit_log.last(from).iter().map(|page| AuditRecord::clone(page)).collect()
+        self.service.audit_log.recent_records(from).iter().map(|record| AuditRecord::clone(record)).collect()
     }
 
     /// True if more answers follow immediately, so that they can be written to a connection together.
-    pub fn responses_pending(&self) -> bool {
-        self.service.audit_log.responses_pending()
+    pub fn has_pending_responses(&self) -> bool {
+        self.service.audit_log.has_pending_responses()
     }
 
     /// True if the audit log cannot be written. Requests are refused then, and the health check fails.
     pub fn audit_log_failed(&self) -> bool {
-        self.service.audit_log.failed()
+        self.service.audit_log.is_unwritable()
     }
 
     /// True if the audit log can only be written again after a restart.
@@ -291,19 +290,19 @@ impl Node {
     }
 
     /// True if the holder of this key has left the cluster: its connections must be closed.
-    pub fn has_left(&self, key: &VerifyingKey) -> bool {
-        self.service.ledger.has_left(key)
+    pub fn has_left_cluster(&self, key: &VerifyingKey) -> bool {
+        self.service.ledger.is_retired_key(key)
     }
 
     /// True if the caller's certificate is denied: its connections must be closed.
-    pub fn is_denied(&self, caller: &Connection) -> bool {
-        let denied = DeniedRecord::key(&KeyHash(caller.key().0));
+    pub fn is_denied(&self, caller: &ClientConnection) -> bool {
+        let denied = DeniedRecord::record_key(&KeyHash(caller.key_hash().0));
         self.service.ledger.view().record(&denied).is_some()
     }
 
     /// Handles the messages of peers.
-    pub fn listener(&self) -> Arc<dyn Listener> {
-        Arc::new(PeerHandler(self.unsealer.clone()))
+    pub fn peer_listener(&self) -> Arc<dyn PeerListener> {
+        Arc::new(NodePeerHandler(self.unsealer.clone()))
     }
 
     /// The node's metrics; others can register theirs with them.
@@ -318,21 +317,26 @@ impl Node {
         service
             .metrics
             .uses_waiting
-            .set(service.seal.opened().map_or(0, |opened| opened.key_cache.uses_waiting() as i64));
-        service.metrics.text(&Now {
+            .set(service.seal.unsealed_keys().map_or(0, |opened| opened.key_cache.unstored_use_count() as i64));
+        service.metrics.encode_text(&NodeMetricsSample {
             ledger: service.ledger.metrics(),
             open: service.seal.is_open(),
             serving: service.check_health().is_ok(),
-            ceremony_shares: self.unsealer.ceremony.lock().as_ref().and_then(|open| open.waits_with(clock.now())),
-            audit_pages: service.audit_log.position().next - 1,
-            audit_unsigned_pages: service.audit_log.unsigned(),
-            audit_book_failed: service.audit_log.failed(),
+            ceremony_shares: self
+                .unsealer
+                .ceremony
+                .lock()
+                .as_ref()
+                .and_then(|open| open.pending_share_count(clock.now())),
+            audit_records: service.audit_log.position().next - 1,
+            audit_unsigned_records: service.audit_log.unsigned_record_count(),
+            audit_log_failed: service.audit_log.is_unwritable(),
             hsm_up: self.unsealer.auto_unseal.hsm_up(),
-            shares: self.unsealer.shares_proven(),
-            cluster_time: service.ledger.revision().cluster_time,
-            clock_leapt: service.clock_watch.read().since_leap.is_some(),
-            barrier_terms: service.seal.opened().map_or(0, |opened| opened.keyring.terms()),
-            barrier_age: service.ledger.confirmed_at().map(|at| clock.awake_and_asleep().saturating_sub(at)),
+            shares: self.unsealer.share_verification_times(),
+            cluster_time: service.ledger.applied_position().cluster_time,
+            clock_leapt: service.clock_watch.read().since_jump.is_some(),
+            barrier_terms: service.seal.unsealed_keys().map_or(0, |opened| opened.keyring.term_count()),
+            barrier_age: service.ledger.last_confirmed_round_start().map(|at| clock.boottime().saturating_sub(at)),
         })
     }
 
@@ -342,10 +346,10 @@ impl Node {
     }
 
     /// Completes with the reason when the node must end on its own, for example after a disk failure.
-    pub async fn ended(&self) -> Ended {
-        let mut ended = self.ended.clone();
-        let dropped = |_| Ended { why: "the node was dropped".into(), for_people: false, removed: false };
-        ended.until(Clone::clone).await.unwrap_or_else(dropped)
+    pub async fn wait_for_exit(&self) -> NodeExit {
+        let mut exit = self.exit.clone();
+        let dropped = |_| NodeExit { reason: "the node was dropped".into(), needs_operator: false, removed: false };
+        exit.wait_for(Clone::clone).await.unwrap_or_else(dropped)
     }
 
     /// Ends the callers' streams before their listener stops, because the listener waits for them. Items under way are answered, no more
@@ -358,11 +362,11 @@ impl Node {
     pub async fn stop(&self) {
         self.end_streams();
         // A node that ends on its own has nothing to transfer, and often no peer that could accept it.
-        if self.ended.borrow().is_none() {
-            self.part().await;
+        if self.exit.borrow().is_none() {
+            self.sign_audit_head_and_transfer_leadership().await;
         }
-        self.service.audit_log.write_floods();
-        self.unsealer.shut().await;
+        self.service.audit_log.flush_flood_buffer();
+        self.unsealer.seal_on_request().await;
         if let Err(why) = self.service.audit_log.sync().await {
             tracing::error!(%why, "the audit book could not be synced");
         }
@@ -370,8 +374,8 @@ impl Node {
     }
 
     /// Stores the last audit head, and transfers the leadership. Waits for either only briefly: without a majority neither is possible.
-    async fn part(&self) {
-        match runtime::timeout(PARTING_WAIT, self.audit.sign_head()).await {
+    async fn sign_audit_head_and_transfer_leadership(&self) {
+        match runtime::timeout(SHUTDOWN_STEP_WAIT, self.audit.sign_and_store_head()).await {
             Ok(Ok(())) => {}
             Ok(Err(why)) => tracing::warn!(
                 %why,
@@ -382,7 +386,7 @@ impl Node {
             ),
         }
         if self.service.ledger.status().role == RaftRole::Leader
-            && let Err(why) = self.service.ledger.transfer_leader(PARTING_WAIT).await
+            && let Err(why) = self.service.ledger.transfer_leader(SHUTDOWN_STEP_WAIT).await
         {
             tracing::info!(?why, "the leadership could not be handed over before the node stops");
         }
@@ -391,29 +395,33 @@ impl Node {
 
 /// Why a node has ended on its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ended {
-    pub why: String,
+pub struct NodeExit {
+    pub reason: String,
     /// True if the node must not restart before an operator has checked it.
-    pub for_people: bool,
+    pub needs_operator: bool,
     /// True if the node is no member of its cluster any more.
     pub removed: bool,
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for NodeExit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.why.fmt(f)
+        self.reason.fmt(f)
     }
 }
 
-impl std::error::Error for Ended {}
+impl std::error::Error for NodeExit {}
 
-impl From<&Fatal> for Ended {
-    fn from(why: &Fatal) -> Self {
-        Ended { why: why.to_string(), for_people: why.is_for_people(), removed: *why == Fatal::Retired }
+impl From<&FatalError> for NodeExit {
+    fn from(fatal: &FatalError) -> Self {
+        NodeExit {
+            reason: fatal.to_string(),
+            needs_operator: fatal.needs_operator(),
+            removed: *fatal == FatalError::Retired,
+        }
     }
 }
 
-pub(crate) fn task(future: impl Future<Output = ()> + Send + 'static) {
+pub(crate) fn spawn_detached(future: impl Future<Output = ()> + Send + 'static) {
     // The task ends with the node's runtime or its simulated context.
     drop(runtime::spawn(future));
 }

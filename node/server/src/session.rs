@@ -1,10 +1,10 @@
 //! The entry point for protocols other than our own gRPC. They only translate; the service authorizes, acts and audits
 //! as for every caller.
 
-use crate::api::Connection;
+use crate::api::ClientConnection;
 use crate::service::{RequestContext, Service};
 use claviger_core::error::Error;
-use claviger_core::policy::{Caller, Operation, SealView};
+use claviger_core::policy::{Caller, NodeSealState, Operation};
 use claviger_core::time::UnixMs;
 use std::sync::Arc;
 
@@ -14,9 +14,9 @@ use std::sync::Arc;
 #[macro_export]
 macro_rules! call {
     ($session:expr, $operation:ident, |$service:ident, $ctx:ident| $work:expr) => {{
-        let ($service, begun) = $session.begin(::claviger_core::policy::Operation::$operation);
+        let ($service, begun) = $session.begin_request(::claviger_core::policy::Operation::$operation);
         let answer = async {
-            let $ctx = begun.known()?;
+            let $ctx = begun.authenticated()?;
             $work
         };
         let answer = answer.await;
@@ -28,20 +28,20 @@ macro_rules! call {
 #[derive(Clone)]
 pub struct Session {
     pub service: Arc<Service>,
-    pub connection: Connection,
+    pub connection: ClientConnection,
 }
 
 impl Session {
     /// For [`call!`].
-    pub fn begin(&self, operation: Operation) -> (&Service, RequestContext) {
-        (&self.service, self.service.attempt(self.connection.caller(), operation))
+    pub fn begin_request(&self, operation: Operation) -> (&Service, RequestContext) {
+        (&self.service, self.service.begin_request(self.connection.caller(), operation))
     }
 
-    pub fn caller(&self) -> Result<Caller, CallFailed> {
+    pub fn caller(&self) -> Result<Caller, ServiceError> {
         Ok(self.connection.caller()?)
     }
 
-    pub fn seal_view(&self) -> SealView {
+    pub fn seal_view(&self) -> NodeSealState {
         self.service.seal_view()
     }
 
@@ -53,20 +53,20 @@ impl Session {
 
 /// The error of a call, and a better message for it if the call has one.
 #[derive(Debug)]
-pub struct CallFailed {
+pub struct ServiceError {
     pub error: Error,
-    pub(crate) words: Option<String>,
+    pub(crate) detailed_message: Option<String>,
 }
 
-impl CallFailed {
+impl ServiceError {
     /// The message for the caller. It names the key, and repeats nothing else that the caller sent.
     pub fn message(&self) -> String {
-        self.words.clone().unwrap_or_else(|| self.error.to_string())
+        self.detailed_message.clone().unwrap_or_else(|| self.error.to_string())
     }
 }
 
-impl<E: Into<Error>> From<E> for CallFailed {
+impl<E: Into<Error>> From<E> for ServiceError {
     fn from(error: E) -> Self {
-        CallFailed { error: error.into(), words: None }
+        ServiceError { error: error.into(), detailed_message: None }
     }
 }

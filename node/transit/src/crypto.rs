@@ -1,8 +1,10 @@
 //! `encrypt`, `decrypt`, `rewrap` and `datakey`. A ciphertext is `vault:v{version}:` and one of ours in base64.
 
-use crate::fields::{Fields, base64, ignored};
-use crate::reply::{Outcome, Reply, status_of};
-use claviger_core::ciphertext::{CONTEXT_BYTES_MAX, Ciphertext, Context, OVERHEAD_BYTES, PLAINTEXT_BYTES_MAX};
+use crate::fields::{RequestFields, decode_base64, ignored_fields_warning};
+use crate::reply::{RouteResult, TransitReply, http_status_for_error};
+use claviger_core::ciphertext::{
+    CONTEXT_BYTES_MAX, Ciphertext, EncryptionContext, OVERHEAD_BYTES, PLAINTEXT_BYTES_MAX,
+};
 use claviger_core::error::{
     Error,
     InvalidRequest::{self, BadField},
@@ -13,70 +15,81 @@ use claviger_server::service::{
     BATCH_ITEMS_MAX, BatchRequest, DataKeyRequest, DecryptRequest, EncryptRequest, ReEncryptRequest, ReadOptions,
     RequestContext, Service,
 };
-use claviger_server::{Decrypted, Encrypted, ReEncrypted, Session, call};
+use claviger_server::{DecryptOutput, EncryptOutput, ReEncryptOutput, Session, call};
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
 /// A route that takes one item, or `batch_input`. `$checks_derived`: whether a derived key refuses items without a `context`.
 macro_rules! route {
     ($route:ident, $one:ident $call_one:ident, $many:ident $call_many:ident, $parse:expr, $show:expr, $checks_derived:expr) => {
-        pub async fn $route(session: &Session, name: KeyName, fields: &mut Fields) -> Outcome {
-            let Some(mut items) = fields.batch()? else {
-                return Ok(Reply::data(call!(session, $one, |service, ctx| {
+        pub async fn $route(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
+            let Some(mut items) = fields.take_batch_input()? else {
+                return Ok(TransitReply::with_data(call!(session, $one, |service, ctx| {
                     if $checks_derived {
-                        check_derived(service, ctx, &name, fields).await?;
+                        require_context_if_derived(service, ctx, &name, fields).await?;
                     }
                     let req = $parse(&name, fields)?;
                     $show(service.$call_one(ctx, req).await?.0, fields)
                 })?));
             };
-            if context(fields)? != Context::empty() {
+            if parse_context(fields)? != EncryptionContext::empty() {
                 return Err(BadField("context", "and associated_data belong into each item of batch_input").into());
             }
             let mut results = Vec::with_capacity(items.len());
             for some in items.chunks_mut(BATCH_ITEMS_MAX) {
                 let done = call!(session, $many, |service, ctx| {
                     let needs_context = $checks_derived && service.is_derived(ctx, &name).await?;
-                    let requests = some.iter_mut().map(|item| match needs_context && item.lacks("context") {
-                        true => Err(NEEDS_CONTEXT.into()),
-                        false => $parse(&name, item),
-                    });
+                    let requests =
+                        some.iter_mut().map(|item| match needs_context && item.is_absent_or_empty("context") {
+                            true => Err(NEEDS_CONTEXT.into()),
+                            false => $parse(&name, item),
+                        });
                     let batch = BatchRequest::new(requests, ReadOptions::default())?;
                     service.$call_many(ctx, batch).await
                 })?;
                 results.extend(done.answers.into_iter().zip(some).map(|(answer, item)| $show(answer?, item)));
             }
-            batch_results(fields, items, results)
+            batch_reply(fields, items, results)
         }
     };
 }
 
-route!(encrypt, Encrypt encrypt, BatchEncrypt batch_encrypt, encrypt_request, encrypted, true);
+route!(encrypt, Encrypt encrypt, BatchEncrypt batch_encrypt, parse_encrypt_request, encrypted_to_json, true);
 // A ciphertext opens only with the context that it was made with, so these two cannot lose one.
-route!(decrypt, Decrypt decrypt, BatchDecrypt batch_decrypt, decrypt_request, decrypted, false);
-route!(rewrap, ReEncrypt re_encrypt, BatchReEncrypt batch_re_encrypt, rewrap_request, rewrapped, false);
+route!(decrypt, Decrypt decrypt, BatchDecrypt batch_decrypt, parse_decrypt_request, decrypted_to_json, false);
+route!(rewrap, ReEncrypt re_encrypt, BatchReEncrypt batch_re_encrypt, parse_rewrap_request, rewrapped_to_json, false);
 
 const NEEDS_CONTEXT: InvalidRequest = BadField("context", "is missing or empty, and a derived key needs one");
 
-async fn check_derived(service: &Service, ctx: &RequestContext, name: &KeyName, fields: &Fields) -> Result<(), Error> {
-    if fields.lacks("context") && service.is_derived(ctx, name).await? {
-        ctx.about(name);
+async fn require_context_if_derived(
+    service: &Service,
+    ctx: &RequestContext,
+    name: &KeyName,
+    fields: &RequestFields,
+) -> Result<(), Error> {
+    if fields.is_absent_or_empty("context") && service.is_derived(ctx, name).await? {
+        ctx.set_key(name);
         return Err(NEEDS_CONTEXT.into());
     }
     Ok(())
 }
 
-pub async fn data_key(session: &Session, name: KeyName, without_plaintext: bool, fields: &mut Fields) -> Outcome {
-    Ok(Reply::data(call!(session, GenerateDataKey, |service, ctx| {
-        let length_bytes = match fields.number("bits")?.unwrap_or(256) {
+pub async fn generate_data_key(
+    session: &Session,
+    name: KeyName,
+    without_plaintext: bool,
+    fields: &mut RequestFields,
+) -> RouteResult {
+    Ok(TransitReply::with_data(call!(session, GenerateDataKey, |service, ctx| {
+        let length_bytes = match fields.take_number("bits")?.unwrap_or(256) {
             bits @ (128 | 256 | 512) => bits as usize / 8,
             _ => return Err(BadField("bits", "must be 128, 256 or 512").into()),
         };
-        check_derived(service, ctx, &name, fields).await?;
-        let (context, read) = (context(fields)?, ReadOptions::default());
+        require_context_if_derived(service, ctx, &name, fields).await?;
+        let (context, read) = (parse_context(fields)?, ReadOptions::default());
         let req = DataKeyRequest { name, context, length_bytes, without_plaintext, read };
         let (key, _) = service.generate_data_key(ctx, req).await?;
-        let mut data = encrypted(key.sealed, fields)?;
+        let mut data = encrypted_to_json(key.encrypted, fields)?;
         if let Some(plaintext) = key.plaintext {
             data["plaintext"] = BASE64.encode(plaintext.expose()).into();
         }
@@ -84,21 +97,21 @@ pub async fn data_key(session: &Session, name: KeyName, without_plaintext: bool,
     })?))
 }
 
-pub fn encrypt_request(name: &KeyName, fields: &mut Fields) -> Result<EncryptRequest, Error> {
-    let plaintext = fields.bytes("plaintext", PLAINTEXT_BYTES_MAX)?.ok_or(BadField("plaintext", "is missing"))?;
+pub fn parse_encrypt_request(name: &KeyName, fields: &mut RequestFields) -> Result<EncryptRequest, Error> {
+    let plaintext = fields.take_base64("plaintext", PLAINTEXT_BYTES_MAX)?.ok_or(BadField("plaintext", "is missing"))?;
     Ok(EncryptRequest {
         name: name.clone(),
-        plaintext: SecretBytes::take(plaintext),
-        context: context(fields)?,
+        plaintext: SecretBytes::from_vec(plaintext),
+        context: parse_context(fields)?,
         read: ReadOptions::default(),
     })
 }
 
-pub fn decrypt_request(name: &KeyName, fields: &mut Fields) -> Result<DecryptRequest, Error> {
-    let text = fields.text("ciphertext")?.ok_or(BadField("ciphertext", "is missing"))?;
+pub fn parse_decrypt_request(name: &KeyName, fields: &mut RequestFields) -> Result<DecryptRequest, Error> {
+    let text = fields.take_text("ciphertext")?.ok_or(BadField("ciphertext", "is missing"))?;
     let parts = text.strip_prefix("vault:v").and_then(|rest| rest.split_once(':'));
     let (version, encoded) = parts.ok_or(BadField("ciphertext", "must have the form vault:vN:BASE64"))?;
-    let ciphertext = base64("ciphertext", encoded, PLAINTEXT_BYTES_MAX + OVERHEAD_BYTES)?;
+    let ciphertext = decode_base64("ciphertext", encoded, PLAINTEXT_BYTES_MAX + OVERHEAD_BYTES)?;
     let foreign = BadField(
         "ciphertext",
         "is cut off, or was not made by Claviger: decrypt those of Vault there, and encrypt them here",
@@ -110,35 +123,38 @@ pub fn decrypt_request(name: &KeyName, fields: &mut Fields) -> Result<DecryptReq
         name: name.clone(),
         ciphertext,
         version: 0,
-        context: context(fields)?,
+        context: parse_context(fields)?,
         read: ReadOptions::default(),
     })
 }
 
-fn rewrap_request(name: &KeyName, fields: &mut Fields) -> Result<ReEncryptRequest, Error> {
-    let DecryptRequest { name, ciphertext, version, context, read } = decrypt_request(name, fields)?;
+fn parse_rewrap_request(name: &KeyName, fields: &mut RequestFields) -> Result<ReEncryptRequest, Error> {
+    let DecryptRequest { name, ciphertext, version, context, read } = parse_decrypt_request(name, fields)?;
     Ok(ReEncryptRequest { name, ciphertext, version, context, destination: None, new_context: None, read })
 }
 
 /// `context` and `associated_data` become pairs with those names, and their values in base64. Stored ciphertexts depend on this.
-fn context(fields: &mut Fields) -> Result<Context, InvalidRequest> {
-    fields.refuse(&["nonce", "convergent_encryption"])?;
+fn parse_context(fields: &mut RequestFields) -> Result<EncryptionContext, InvalidRequest> {
+    fields.refuse_if_set(&["nonce", "convergent_encryption"])?;
     let mut pairs = Vec::new();
     for name in ["context", "associated_data"] {
         pairs.extend(
             fields
-                .bytes(name, CONTEXT_BYTES_MAX)?
+                .take_base64(name, CONTEXT_BYTES_MAX)?
                 .filter(|bytes| !bytes.is_empty())
                 .map(|bytes| (name, BASE64.encode(&bytes))),
         );
     }
-    Context::new(&pairs)
+    EncryptionContext::new(&pairs)
         .map_err(|_| BadField("context", "and associated_data must have less than 8 KiB of base64 together"))
 }
 
 /// `key_version` is compared with the result, so a rotation cannot come between the check and the encryption.
-fn encrypted(Encrypted { ciphertext, version }: Encrypted, fields: &mut Fields) -> Result<Value, Error> {
-    if fields.number("key_version")?.is_some_and(|asked| asked != 0 && asked != version) {
+fn encrypted_to_json(
+    EncryptOutput { ciphertext, version }: EncryptOutput,
+    fields: &mut RequestFields,
+) -> Result<Value, Error> {
+    if fields.take_number("key_version")?.is_some_and(|asked| asked != 0 && asked != version) {
         return Err(BadField("key_version", "must be the newest version, or left out: older ones only decrypt").into());
     }
     // `decrypt` could not read the ciphertext of an RSA key.
@@ -146,35 +162,47 @@ fn encrypted(Encrypted { ciphertext, version }: Encrypted, fields: &mut Fields) 
     Ok(json!({ "ciphertext": format!("vault:v{version}:{}", BASE64.encode(&ciphertext)), "key_version": version }))
 }
 
-fn decrypted(done: Decrypted, fields: &mut Fields) -> Result<Value, Error> {
+fn decrypted_to_json(done: DecryptOutput, fields: &mut RequestFields) -> Result<Value, Error> {
     // Clients send back the whole result of `encrypt`. The ciphertext names its version.
     fields.take("key_version");
     Ok(json!({ "plaintext": BASE64.encode(done.plaintext.expose()) }))
 }
 
-fn rewrapped(ReEncrypted { ciphertext, version, .. }: ReEncrypted, fields: &mut Fields) -> Result<Value, Error> {
-    encrypted(Encrypted { ciphertext, version }, fields)
+fn rewrapped_to_json(
+    ReEncryptOutput { ciphertext, version, .. }: ReEncryptOutput,
+    fields: &mut RequestFields,
+) -> Result<Value, Error> {
+    encrypted_to_json(EncryptOutput { ciphertext, version }, fields)
 }
 
 /// One failed item fails the call, so that a client cannot overlook it, unless it has asked for another status.
-fn batch_results(fields: &mut Fields, items: Vec<Fields>, results: Vec<Result<Value, Error>>) -> Outcome {
-    let asked = fields.number("partial_failure_response_code")?.filter(|status| (200..600).contains(status));
-    let worst = results.iter().filter_map(|result| result.as_ref().err()).max_by_key(|error| status_of(error)).cloned();
-    let status = match (worst.as_ref().map_or(200, status_of), asked) {
+fn batch_reply(
+    fields: &mut RequestFields,
+    items: Vec<RequestFields>,
+    results: Vec<Result<Value, Error>>,
+) -> RouteResult {
+    let asked = fields.take_number("partial_failure_response_code")?.filter(|status| (200..600).contains(status));
+    let worst = results
+        .iter()
+        .filter_map(|result| result.as_ref().err())
+        .max_by_key(|error| http_status_for_error(error))
+        .cloned();
+    let status = match (worst.as_ref().map_or(200, http_status_for_error), asked) {
         (400, Some(asked)) if results.iter().any(Result::is_ok) => asked as u16,
         (status, _) => status,
     };
     let (mut shown, mut succeeded) = (Vec::with_capacity(results.len()), Vec::new());
     for (mut item, result) in items.into_iter().zip(results) {
-        let reference = item.text("reference")?.unwrap_or_default();
+        let reference = item.take_text("reference")?.unwrap_or_default();
         // A failed item also keeps known fields, as it was not read to its end.
         succeeded.extend(result.is_ok().then_some(item));
         let mut one = result.unwrap_or_else(|error| json!({ "error": error.to_string() }));
         one["reference"] = reference.into();
         shown.push(one);
     }
-    let warning = ignored("these fields in batch_input", &succeeded);
-    let mut reply = Reply { status, ..Reply::data(json!({ "batch_results": shown })) }.with_warning(warning);
+    let warning = ignored_fields_warning("these fields in batch_input", &succeeded);
+    let mut reply =
+        TransitReply { status, ..TransitReply::with_data(json!({ "batch_results": shown })) }.with_warning(warning);
     if let Some(error) = worst.filter(|_| status >= 400) {
         reply.json["errors"] = json!([error.to_string()]);
     }

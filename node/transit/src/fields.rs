@@ -9,26 +9,28 @@ const DEPTH_MAX: usize = 8;
 const VALUES_MAX: usize = 16_384;
 const BATCH_ITEMS_MAX: usize = 1_000;
 
-type Parsed<T> = Result<T, InvalidRequest>;
+type FieldResult<T> = Result<T, InvalidRequest>;
 
 /// A field is removed when it is read, so that the unknown ones remain.
 #[derive(Default)]
-pub struct Fields(Map<String, Value>);
+pub struct RequestFields(Map<String, Value>);
 
-impl Fields {
-    pub fn parse(body: &[u8]) -> Parsed<Fields> {
+impl RequestFields {
+    pub fn parse(body: &[u8]) -> FieldResult<RequestFields> {
         // Files that Windows has saved begin with a byte order mark.
         let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body).trim_ascii();
-        check_bounds(body)?;
+        check_json_limits(body)?;
         match serde_json::from_slice::<Option<_>>(body) {
-            Ok(fields) => Ok(Fields(fields.unwrap_or_default())),
-            Err(_) if body.is_empty() => Ok(Fields::default()),
+            Ok(fields) => Ok(RequestFields(fields.unwrap_or_default())),
+            Err(_) if body.is_empty() => Ok(RequestFields::default()),
             Err(_) => Err(BadRequest("a JSON object in UTF-8 as the body")),
         }
     }
 
-    pub fn from_query(query: &str) -> Fields {
-        Fields(form_urlencoded::parse(query.as_bytes()).map(|(name, value)| (name.into(), value.into())).collect())
+    pub fn from_query(query: &str) -> RequestFields {
+        RequestFields(
+            form_urlencoded::parse(query.as_bytes()).map(|(name, value)| (name.into(), value.into())).collect(),
+        )
     }
 
     pub fn take(&mut self, name: &str) -> Option<Value> {
@@ -36,13 +38,13 @@ impl Fields {
     }
 
     /// True if the field is absent, or is the base64 of nothing. Does not remove it.
-    pub fn lacks(&self, name: &str) -> bool {
+    pub fn is_absent_or_empty(&self, name: &str) -> bool {
         self.0
             .get(name)
             .is_none_or(|value| value.is_null() || value.as_str().is_some_and(|text| text.trim_ascii().is_empty()))
     }
 
-    pub fn text(&mut self, name: &'static str) -> Parsed<Option<String>> {
+    pub fn take_text(&mut self, name: &'static str) -> FieldResult<Option<String>> {
         match self.take(name) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
@@ -50,57 +52,57 @@ impl Fields {
         }
     }
 
-    pub fn bytes(&mut self, name: &'static str, bytes_max: usize) -> Parsed<Option<Vec<u8>>> {
-        self.text(name)?.map(|text| base64(name, &text, bytes_max)).transpose()
+    pub fn take_base64(&mut self, name: &'static str, bytes_max: usize) -> FieldResult<Option<Vec<u8>>> {
+        self.take_text(name)?.map(|text| decode_base64(name, &text, bytes_max)).transpose()
     }
 
-    fn scalar<T>(
+    fn take_scalar<T>(
         &mut self,
         name: &'static str,
         wanted: &'static str,
         read: impl Fn(&str) -> Option<T>,
-    ) -> Parsed<Option<T>> {
+    ) -> FieldResult<Option<T>> {
         let text = self.take(name).map(|value| value.as_str().map_or_else(|| value.to_string(), String::from));
         text.filter(|text| !text.is_empty()).map(|text| read(&text).ok_or(BadField(name, wanted))).transpose()
     }
 
-    pub fn number(&mut self, name: &'static str) -> Parsed<Option<u32>> {
-        self.scalar(name, "must be a whole number of 0 or more", |text| {
+    pub fn take_number(&mut self, name: &'static str) -> FieldResult<Option<u32>> {
+        self.take_scalar(name, "must be a whole number of 0 or more", |text| {
             if text == "false" { Some(0) } else { text.parse().ok() }
         })
     }
 
-    pub fn flag(&mut self, name: &'static str) -> Parsed<Option<bool>> {
-        self.scalar(name, "must be true or false", parse_bool)
+    pub fn take_bool(&mut self, name: &'static str) -> FieldResult<Option<bool>> {
+        self.take_scalar(name, "must be true or false", parse_bool)
     }
 
     /// The most items of a list. As in OpenBao, 0 or less means all.
-    pub fn limit(&mut self) -> Parsed<usize> {
-        let limit = self.scalar("limit", "must be a whole number", |text| text.parse::<isize>().ok())?;
+    pub fn take_limit(&mut self) -> FieldResult<usize> {
+        let limit = self.take_scalar("limit", "must be a whole number", |text| text.parse::<isize>().ok())?;
         Ok(limit.filter(|limit| *limit > 0).map_or(usize::MAX, isize::unsigned_abs))
     }
 
     /// Seconds, or a text such as `720h`.
-    pub fn milliseconds(&mut self, name: &'static str) -> Parsed<Option<u64>> {
-        self.scalar(name, "must be seconds, or a time such as 720h or 30d", |text| match text.parse::<u64>() {
+    pub fn take_duration_ms(&mut self, name: &'static str) -> FieldResult<Option<u64>> {
+        self.take_scalar(name, "must be seconds, or a time such as 720h or 30d", |text| match text.parse::<u64>() {
             Ok(seconds) => seconds.checked_mul(1_000),
             Err(_) => humantime::parse_duration(text).ok()?.as_millis().try_into().ok(),
         })
     }
 
     /// Refuses these unsupported fields, unless they are false, 0 or empty: clients also send them like that.
-    pub fn refuse(&mut self, names: &[&'static str]) -> Parsed<()> {
+    pub fn refuse_if_set(&mut self, names: &[&'static str]) -> FieldResult<()> {
         let is_off = |text: &str| parse_bool(text).filter(|is_on| !is_on);
-        names.iter().try_for_each(|name| self.scalar(name, "is not supported", is_off).map(drop))
+        names.iter().try_for_each(|name| self.take_scalar(name, "is not supported", is_off).map(drop))
     }
 
-    pub fn batch(&mut self) -> Parsed<Option<Vec<Fields>>> {
+    pub fn take_batch_input(&mut self) -> FieldResult<Option<Vec<RequestFields>>> {
         const BAD: InvalidRequest = BadField("batch_input", "must be a list of 1 to 1,000 objects");
-        let item = |item| if let Value::Object(fields) = item { Ok(Fields(fields)) } else { Err(BAD) };
+        let item = |item| if let Value::Object(fields) = item { Ok(RequestFields(fields)) } else { Err(BAD) };
         match self.take("batch_input") {
             None => Ok(None),
             Some(Value::Array(items)) if (1..=BATCH_ITEMS_MAX).contains(&items.len()) => {
-                items.into_iter().map(item).collect::<Parsed<_>>().map(Some)
+                items.into_iter().map(item).collect::<FieldResult<_>>().map(Some)
             }
             Some(_) => Err(BAD),
         }
@@ -108,15 +110,15 @@ impl Fields {
 }
 
 /// A warning that begins with `what`, and names the fields that were not read.
-pub fn ignored<'a>(what: &str, all: impl IntoIterator<Item = &'a Fields>) -> Option<String> {
+pub fn ignored_fields_warning<'a>(what: &str, all: impl IntoIterator<Item = &'a RequestFields>) -> Option<String> {
     let given = all.into_iter().flat_map(|fields| &fields.0).filter(|(_, value)| !value.is_null());
-    let names: BTreeSet<&str> = given.map(|(name, _)| if is_name(name) { name } else { "?" }).collect();
+    let names: BTreeSet<&str> = given.map(|(name, _)| if looks_like_field_name(name) { name } else { "?" }).collect();
     let names: Vec<&str> = names.into_iter().take(16).collect();
     (!names.is_empty()).then(|| format!("{what} were ignored: {}", names.join(", ")))
 }
 
 /// Any other text may be a misplaced secret, and is not repeated.
-fn is_name(name: &str) -> bool {
+fn looks_like_field_name(name: &str) -> bool {
     let is_snake_case = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
     let letters = name.replace(['_', '-', ' '], "").to_ascii_lowercase();
     name.len() <= 32 && (is_snake_case || ["context", "associateddata", "additionaldata", "aad"].contains(&&*letters))
@@ -133,7 +135,7 @@ fn parse_bool(text: &str) -> Option<bool> {
 
 /// Accepts line breaks, which the `base64` command writes, and missing padding. Not the alphabet for URLs: a password that was not
 /// encoded would pass, and come back changed.
-pub fn base64(name: &'static str, text: &str, bytes_max: usize) -> Parsed<Vec<u8>> {
+pub fn decode_base64(name: &'static str, text: &str, bytes_max: usize) -> FieldResult<Vec<u8>> {
     let too_long = FieldTooLong(name, bytes_max);
     if text.len() > 2 * bytes_max {
         return Err(too_long);
@@ -146,7 +148,7 @@ pub fn base64(name: &'static str, text: &str, bytes_max: usize) -> Parsed<Vec<u8
 }
 
 /// Checks depth and number of values before the parser allocates: each value costs it 32 bytes or more.
-fn check_bounds(body: &[u8]) -> Parsed<()> {
+fn check_json_limits(body: &[u8]) -> FieldResult<()> {
     let (mut bytes, mut in_text, mut depth, mut values) = (body.iter(), false, 0_usize, 0);
     while let Some(byte) = bytes.next() {
         match (in_text, byte) {

@@ -1,12 +1,12 @@
 //! Fuzz target: checks that every request body must pass.
 
-use crate::crypto::{decrypt_request, encrypt_request};
-use crate::fields::{Fields, ignored};
+use crate::crypto::{parse_decrypt_request, parse_encrypt_request};
+use crate::fields::{RequestFields, ignored_fields_warning};
 use claviger_core::ciphertext::{OVERHEAD_BYTES, PLAINTEXT_BYTES_MAX};
 
 type Target = (&'static str, fn(&[u8]));
 
-pub const TARGETS: &[Target] = &[("transit", body)];
+pub const TARGETS: &[Target] = &[("transit", fuzz_request_body)];
 
 pub fn seeds() -> Vec<Vec<u8>> {
     vec![
@@ -16,23 +16,28 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-fn body(bytes: &[u8]) {
-    let Ok(mut fields) = Fields::parse(bytes) else { return };
+fn fuzz_request_body(bytes: &[u8]) {
+    let Ok(mut fields) = RequestFields::parse(bytes) else { return };
     let name = "tenants/acme/keys/orders".parse().expect("a constant name");
-    let _ = fields.milliseconds("auto_rotate_period");
-    for mut item in fields.batch().into_iter().flatten().flatten().chain([fields]) {
-        assert!(encrypt_request(&name, &mut item).iter().all(|req| req.plaintext.size_bytes() <= PLAINTEXT_BYTES_MAX));
+    let _ = fields.take_duration_ms("auto_rotate_period");
+    for mut item in fields.take_batch_input().into_iter().flatten().flatten().chain([fields]) {
         assert!(
-            decrypt_request(&name, &mut item)
+            parse_encrypt_request(&name, &mut item).iter().all(|req| req.plaintext.size_bytes() <= PLAINTEXT_BYTES_MAX)
+        );
+        assert!(
+            parse_decrypt_request(&name, &mut item)
                 .iter()
                 .all(|req| req.ciphertext.len() <= PLAINTEXT_BYTES_MAX + OVERHEAD_BYTES)
         );
-        assert!(ignored("these fields", [&item]).is_none_or(|warning| warning.len() < 600 && warning.is_ascii()));
+        assert!(
+            ignored_fields_warning("these fields", [&item])
+                .is_none_or(|warning| warning.len() < 600 && warning.is_ascii())
+        );
     }
 }
 
 #[test]
-fn holds_for_seeds_and_mutants() {
-    assert!(seeds().iter().all(|seed| Fields::parse(seed).is_ok()));
-    claviger_fuzz::exercise(TARGETS, &seeds(), 20_000);
+fn fuzz_targets_pass_on_seeds_and_mutants() {
+    assert!(seeds().iter().all(|seed| RequestFields::parse(seed).is_ok()));
+    claviger_fuzz::run_targets(TARGETS, &seeds(), 20_000);
 }

@@ -1,36 +1,36 @@
 //! Answers and errors, in the shape that Vault's clients read.
 
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
-use claviger_server::CallFailed;
+use claviger_server::ServiceError;
 use serde_json::{Value, json};
 
 /// No Debug: it may hold a plaintext.
-pub struct Reply {
+pub struct TransitReply {
     pub status: u16,
     /// Null for no body.
     pub(crate) json: Value,
 }
 
-pub(crate) type Outcome = Result<Reply, Reply>;
+pub(crate) type RouteResult = Result<TransitReply, TransitReply>;
 
-impl Reply {
-    pub(crate) fn data(data: Value) -> Reply {
+impl TransitReply {
+    pub(crate) fn with_data(data: Value) -> TransitReply {
         let mut json = json!({
             "request_id": "", "lease_id": "", "renewable": false, "lease_duration": 0, "wrap_info": null, "warnings": null, "auth": null,
         });
         json["data"] = data;
-        Reply { status: 200, json }
+        TransitReply { status: 200, json }
     }
 
-    pub(crate) fn empty() -> Reply {
-        Reply { status: 204, json: Value::Null }
+    pub(crate) fn empty() -> TransitReply {
+        TransitReply { status: 204, json: Value::Null }
     }
 
-    pub fn error(status: u16, message: &str) -> Reply {
-        Reply { status, json: json!({ "errors": [message] }) }
+    pub fn error(status: u16, message: &str) -> TransitReply {
+        TransitReply { status, json: json!({ "errors": [message] }) }
     }
 
-    pub(crate) fn with_warning(mut self, warning: Option<String>) -> Reply {
+    pub(crate) fn with_warning(mut self, warning: Option<String>) -> TransitReply {
         if let (Some(warning), Some(all)) = (warning, self.json.get_mut("warnings")) {
             *all = all.as_array().into_iter().flatten().cloned().chain([warning.into()]).collect();
         }
@@ -42,7 +42,7 @@ impl Reply {
     }
 }
 
-pub(crate) fn status_of(error: &Error) -> u16 {
+pub(crate) fn http_status_for_error(error: &Error) -> u16 {
     match error {
         Error::Unauthenticated(_) | Error::Denied => 403,
         Error::Unavailable(UnavailableReason::Overloaded) => 429,
@@ -52,9 +52,9 @@ pub(crate) fn status_of(error: &Error) -> u16 {
     }
 }
 
-impl<E: Into<CallFailed>> From<E> for Reply {
-    fn from(failed: E) -> Reply {
+impl<E: Into<ServiceError>> From<E> for TransitReply {
+    fn from(failed: E) -> TransitReply {
         let failed = failed.into();
-        Reply::error(status_of(&failed.error), &failed.message())
+        TransitReply::error(http_status_for_error(&failed.error), &failed.message())
     }
 }

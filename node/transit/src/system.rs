@@ -2,13 +2,13 @@
 //! the caller, so the token is a fixed string that proves nothing.
 
 use crate::PAGES_MAX;
-use crate::fields::Fields;
-use crate::reply::{Outcome, Reply};
+use crate::fields::RequestFields;
+use crate::reply::{RouteResult, TransitReply};
 use claviger_core::error::InvalidRequest::{BadField, TooMany};
 use claviger_core::name::Segment;
-use claviger_core::policy::SealView;
+use claviger_core::policy::NodeSealState;
 use claviger_core::record::TenantTag;
-use claviger_server::service::{ListRequest, ReadOptions};
+use claviger_server::service::{ListKeysParams, ReadOptions};
 use claviger_server::{Session, call};
 use serde_json::{Map, Value, json};
 
@@ -16,30 +16,30 @@ use serde_json::{Map, Value, json};
 const VERSION: &str = "1.14.0+claviger";
 const TOKEN: &str = "certificate";
 
-pub fn seal_status(session: &Session) -> Reply {
+pub fn seal_status(session: &Session) -> TransitReply {
     let seal = session.seal_view();
     let json = json!({
-        "type": "claviger", "initialized": seal != SealView::Uninitialized, "sealed": seal != SealView::Open,
+        "type": "claviger", "initialized": seal != NodeSealState::Uninitialized, "sealed": seal != NodeSealState::Open,
         "standby": false, "performance_standby": false, "server_time_utc": session.now().0 / 1_000, "version": VERSION,
     });
-    Reply { status: 200, json }
+    TransitReply { status: 200, json }
 }
 
-pub fn health(session: &Session) -> Reply {
+pub fn health(session: &Session) -> TransitReply {
     let status = match session.service.check_health().is_ok() {
         true => 200,
-        false if session.seal_view() == SealView::Uninitialized => 501,
+        false if session.seal_view() == NodeSealState::Uninitialized => 501,
         false => 503,
     };
-    Reply { status, ..seal_status(session) }
+    TransitReply { status, ..seal_status(session) }
 }
 
 /// Every open node answers calls itself, so clients need not look for an active one.
-pub fn leader() -> Reply {
-    Reply { status: 200, json: json!({ "ha_enabled": false, "is_self": false, "leader_address": "" }) }
+pub fn leader_status() -> TransitReply {
+    TransitReply { status: 200, json: json!({ "ha_enabled": false, "is_self": false, "leader_address": "" }) }
 }
 
-pub async fn list_mounts(session: &Session) -> Outcome {
+pub async fn list_mounts(session: &Session) -> RouteResult {
     let mount = json!({
         "type": "transit", "description": "a tenant of Claviger", "accessor": "", "options": null, "local": false, "seal_wrap": false,
         "config": { "default_lease_ttl": 0, "max_lease_ttl": 0, "force_no_cache": false },
@@ -51,32 +51,32 @@ pub async fn list_mounts(session: &Session) -> Outcome {
         mounts.extend(tenants.iter().map(|tenant| (format!("{tenant}/"), mount.clone())));
         match next {
             Some(next) => after = next,
-            None => return Ok(Reply::data(mounts.into())),
+            None => return Ok(TransitReply::with_data(mounts.into())),
         }
     }
     Err(TooMany("tenants for one answer: use `claviger tenant list`").into())
 }
 
 /// Changes nothing, as a tenant begins with its first key. Succeeds if the caller can use the mount.
-pub async fn enable_mount(session: &Session, tenant: Segment, fields: &mut Fields) -> Outcome {
-    if fields.text("type")?.is_none_or(|kind| kind != "transit") {
+pub async fn enable_mount(session: &Session, tenant: Segment, fields: &mut RequestFields) -> RouteResult {
+    if fields.take_text("type")?.is_none_or(|kind| kind != "transit") {
         return Err(BadField("type", "must be transit: Claviger has no other secrets engine").into());
     }
-    let req = ListRequest { tenant, limit: 1, after: None, read: ReadOptions::default() };
+    let req = ListKeysParams { tenant, limit: 1, after: None, read: ReadOptions::default() };
     call!(session, ListKeys, |service, ctx| service.list_keys(ctx, req).await)?;
-    Ok(Reply::empty())
+    Ok(TransitReply::empty())
 }
 
-pub fn lookup_self(session: &Session) -> Outcome {
-    Ok(Reply::data(json!({
+pub fn lookup_self(session: &Session) -> RouteResult {
+    Ok(TransitReply::with_data(json!({
         "id": TOKEN, "accessor": "", "display_name": session.caller()?.identity().to_string(), "policies": [],
         "ttl": 0, "expire_time": null, "renewable": false, "type": "service",
     })))
 }
 
-pub fn login(fields: &mut Fields) -> Reply {
-    *fields = Fields::default();
-    let mut reply = Reply::data(Value::Null);
+pub fn login(fields: &mut RequestFields) -> TransitReply {
+    *fields = RequestFields::default();
+    let mut reply = TransitReply::with_data(Value::Null);
     reply.json["auth"] = json!({
         "client_token": TOKEN, "accessor": "", "policies": [], "token_policies": [], "metadata": {},
         "lease_duration": 0, "renewable": false,

@@ -4,23 +4,23 @@
 //! time, which is sound because linearizability is local (Herlihy and Wing, 1990). A call with an unknown outcome stays
 //! open: it may take effect at any time after it began, or never. This crate has no dependencies.
 
+mod event_list;
 mod key;
-mod list;
 
-pub use key::{KeyChange, KeyFacts, KeyOp, KeyRefusal};
+pub use key::{KeyChange, KeyModel, KeyOp, KeyRefusal};
 
-use list::Events;
+use event_list::EventList;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An operation with its result, as a step of the sequential model. The initial state is 0.
-pub trait Step: Copy {
+pub trait ModelStep: Copy {
     /// The state after this operation. None if the model cannot give this result in `state`.
     fn step(self, state: u64) -> Option<u64>;
 }
 
 /// An operation on a register, with its result. The initial value is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Op {
+pub enum RegisterOp {
     /// A read that returned this value.
     Read(u64),
     /// A write of this value.
@@ -32,25 +32,25 @@ pub enum Op {
         /// The value to write.
         new: u64,
         /// Whether it swapped. None if the outcome is unknown.
-        took: Option<bool>,
+        swapped: Option<bool>,
     },
 }
 
-impl Step for Op {
+impl ModelStep for RegisterOp {
     fn step(self, state: u64) -> Option<u64> {
         match self {
-            Op::Read(value) => (value == state).then_some(state),
-            Op::Write(value) => Some(value),
-            Op::Cas { expected, new, took: Some(true) } => (expected == state).then_some(new),
-            Op::Cas { expected, took: Some(false), .. } => (expected != state).then_some(state),
-            Op::Cas { expected, new, took: None } => Some(if expected == state { new } else { state }),
+            RegisterOp::Read(value) => (value == state).then_some(state),
+            RegisterOp::Write(value) => Some(value),
+            RegisterOp::Cas { expected, new, swapped: Some(true) } => (expected == state).then_some(new),
+            RegisterOp::Cas { expected, swapped: Some(false), .. } => (expected != state).then_some(state),
+            RegisterOp::Cas { expected, new, swapped: None } => Some(if expected == state { new } else { state }),
         }
     }
 }
 
 /// One operation as its client saw it. All times come from one clock, and are distinct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Call<O = Op> {
+pub struct HistoryCall<O = RegisterOp> {
     /// The key of the object.
     pub key: u64,
     /// When it was invoked.
@@ -63,7 +63,7 @@ pub struct Call<O = Op> {
 
 /// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum Linearizability {
     /// The history of every key is linearizable.
     Linearizable,
     /// The history of this key is not linearizable.
@@ -79,61 +79,68 @@ pub enum Verdict {
 }
 
 /// Checks a history, key by key, with at most `steps_max` steps of search for each.
-pub fn check<O: Step>(history: &[Call<O>], steps_max: u64) -> Verdict {
-    let mut by_key: BTreeMap<u64, Vec<Call<O>>> = BTreeMap::new();
+pub fn check_linearizable<O: ModelStep>(history: &[HistoryCall<O>], steps_max: u64) -> Linearizability {
+    let mut by_key: BTreeMap<u64, Vec<HistoryCall<O>>> = BTreeMap::new();
     for call in history {
         by_key.entry(call.key).or_default().push(*call);
     }
-    let verdicts = by_key.into_iter().map(|(key, calls)| Search::new(&calls).run(key, steps_max));
-    verdicts.into_iter().find(|v| *v != Verdict::Linearizable).unwrap_or(Verdict::Linearizable)
+    let verdicts = by_key.into_iter().map(|(key, calls)| LinearizationSearch::new(&calls).run(key, steps_max));
+    verdicts.into_iter().find(|v| *v != Linearizability::Linearizable).unwrap_or(Linearizability::Linearizable)
 }
 
 /// The search over one key: the calls that are linearized so far, their order, and the resulting state.
-struct Search<'a, O> {
-    calls: &'a [Call<O>],
-    events: Events,
-    done: Vec<u64>,
+struct LinearizationSearch<'a, O> {
+    calls: &'a [HistoryCall<O>],
+    events: EventList,
+    linearized: Vec<u64>,
     state: u64,
     /// Calls that took effect, each with the state before it.
     path: Vec<(usize, u64)>,
     /// The sets of linearized calls, each with its state, that the search has already visited.
-    seen: BTreeSet<(Vec<u64>, u64)>,
+    visited: BTreeSet<(Vec<u64>, u64)>,
 }
 
-impl<'a, O: Step> Search<'a, O> {
-    fn new(calls: &'a [Call<O>]) -> Self {
-        let done = vec![0; calls.len().div_ceil(64)];
-        Search { calls, events: Events::new(calls), done, state: 0, path: Vec::new(), seen: BTreeSet::new() }
+impl<'a, O: ModelStep> LinearizationSearch<'a, O> {
+    fn new(calls: &'a [HistoryCall<O>]) -> Self {
+        let linearized = vec![0; calls.len().div_ceil(64)];
+        LinearizationSearch {
+            calls,
+            events: EventList::new(calls),
+            linearized,
+            state: 0,
+            path: Vec::new(),
+            visited: BTreeSet::new(),
+        }
     }
 
-    fn run(mut self, key: u64, steps_max: u64) -> Verdict {
+    fn run(mut self, key: u64, steps_max: u64) -> Linearizability {
         let mut at = self.events.first();
         for _ in 0..steps_max {
-            let Some(event) = at else { return Verdict::Linearizable };
-            at = match self.events.call_of(event) {
-                Some(call) if self.take(call) => self.events.first(),
-                Some(_) => self.events.after(event),
+            let Some(event) = at else { return Linearizability::Linearizable };
+            at = match self.events.call_beginning_at(event) {
+                Some(call) if self.try_linearize(call) => self.events.first(),
+                Some(_) => self.events.next_after(event),
                 // A completed call must be linearized before its end. An open call need not be.
-                None if self.events.is_open(event) => return Verdict::Linearizable,
-                None => match self.back() {
+                None if self.events.is_open_end(event) => return Linearizability::Linearizable,
+                None => match self.backtrack() {
                     Some(next) => next,
-                    None => return Verdict::Violated { key },
+                    None => return Linearizability::Violated { key },
                 },
             };
         }
-        Verdict::GaveUp { key }
+        Linearizability::GaveUp { key }
     }
 
     /// Linearizes a call next. False if its result does not fit, or if the search has been at this point before.
-    fn take(&mut self, call: usize) -> bool {
+    fn try_linearize(&mut self, call: usize) -> bool {
         let Some(after) = self.calls[call].op.step(self.state) else { return false };
         // Skip an open call that changes nothing here: it may still take effect later.
         if self.calls[call].ended.is_none() && after == self.state {
             return false;
         }
-        self.mark(call);
-        if !self.seen.insert((self.done.clone(), after)) {
-            self.mark(call);
+        self.toggle_linearized(call);
+        if !self.visited.insert((self.linearized.clone(), after)) {
+            self.toggle_linearized(call);
             return false;
         }
         self.path.push((call, self.state));
@@ -144,15 +151,15 @@ impl<'a, O: Step> Search<'a, O> {
 
     /// Undoes the last linearized call, and returns the event to try next. The outer None means that no call was left
     /// to undo.
-    fn back(&mut self) -> Option<Option<usize>> {
+    fn backtrack(&mut self) -> Option<Option<usize>> {
         let (call, before) = self.path.pop()?;
         self.state = before;
-        self.mark(call);
+        self.toggle_linearized(call);
         Some(self.events.unlift(call))
     }
 
-    fn mark(&mut self, call: usize) {
-        self.done[call / 64] ^= 1 << (call % 64);
+    fn toggle_linearized(&mut self, call: usize) {
+        self.linearized[call / 64] ^= 1 << (call % 64);
     }
 }
 

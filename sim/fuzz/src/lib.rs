@@ -7,18 +7,19 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A fuzz target: its name, and a function that panics if an input violates its property.
-pub type Target = (&'static str, fn(&[u8]));
+pub type FuzzTarget = (&'static str, fn(&[u8]));
 
 /// Longest input that is tried, in bytes.
 pub const INPUT_BYTES_MAX: usize = 1 << 16;
 /// Most mutations that are applied to one input.
 const MUTATIONS_MAX: u64 = 4;
 /// Boundary values for lengths and counts.
-const EDGES: [u64; 12] = [0, 1, 2, 0x7f, 0x80, 0xff, 0xffff, 0x0001_0000, 0x7fff_ffff, 0xffff_ffff, 1 << 62, u64::MAX];
+const BOUNDARY_VALUES: [u64; 12] =
+    [0, 1, 2, 0x7f, 0x80, 0xff, 0xffff, 0x0001_0000, 0x7fff_ffff, 0xffff_ffff, 1 << 62, u64::MAX];
 
 /// Seed inputs from `docs/vectors/v1.json`: every string, the bytes of every hexadecimal string, and each of those
 /// followed by the next one, as a signature follows the signed bytes.
-pub fn vectors() -> Vec<Vec<u8>> {
+pub fn seeds_from_vectors() -> Vec<Vec<u8>> {
     let texts = || include_str!("../../../docs/vectors/v1.json").split('"').skip(1).step_by(2);
     let bytes: Vec<Vec<u8>> =
         texts().filter(|text| !text.is_empty()).filter_map(|text| hex::decode(text).ok()).collect();
@@ -35,22 +36,22 @@ pub fn vectors() -> Vec<Vec<u8>> {
 ///
 /// # Panics
 /// If a target panics. The message contains the input in hexadecimal.
-pub fn exercise(targets: &[Target], seeds: &[Vec<u8>], mutants: usize) {
+pub fn run_targets(targets: &[FuzzTarget], seeds: &[Vec<u8>], mutants: usize) {
     for (name, target) in targets {
-        let mut dice = Dice(0x636c_6176_6967_6572);
-        let made = (0..mutants).map(|_| mutant(seeds, &mut dice));
-        for input in seeds.iter().cloned().chain(made) {
-            let held = catch_unwind(AssertUnwindSafe(|| target(&input)));
-            assert!(held.is_ok(), "target {name} panicked on the input {}", hex::encode(&input));
+        let mut prng = MutatorPrng(0x636c_6176_6967_6572);
+        let mutated = (0..mutants).map(|_| mutate_random_seed(seeds, &mut prng));
+        for input in seeds.iter().cloned().chain(mutated) {
+            let result = catch_unwind(AssertUnwindSafe(|| target(&input)));
+            assert!(result.is_ok(), "target {name} panicked on the input {}", hex::encode(&input));
         }
     }
 }
 
 /// SplitMix64: small, and the same on every machine.
-struct Dice(u64);
+struct MutatorPrng(u64);
 
-impl Dice {
-    fn roll(&mut self) -> u64 {
+impl MutatorPrng {
+    fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -59,53 +60,53 @@ impl Dice {
 
     /// A number below `end`, or 0 if `end` is 0.
     fn below(&mut self, end: usize) -> usize {
-        (self.roll() % (end as u64).max(1)) as usize
+        (self.next_u64() % (end as u64).max(1)) as usize
     }
 }
 
-fn mutant(seeds: &[Vec<u8>], dice: &mut Dice) -> Vec<u8> {
+fn mutate_random_seed(seeds: &[Vec<u8>], prng: &mut MutatorPrng) -> Vec<u8> {
     let empty = Vec::new();
-    let pick = |dice: &mut Dice| seeds.get(dice.below(seeds.len())).unwrap_or(&empty).clone();
-    let mut input = pick(dice);
-    for _ in 0..=dice.roll() % MUTATIONS_MAX {
-        let at = dice.below(input.len() + 1);
-        match dice.roll() % 7 {
-            0 => flip(&mut input, dice),
+    let pick = |prng: &mut MutatorPrng| seeds.get(prng.below(seeds.len())).unwrap_or(&empty).clone();
+    let mut input = pick(prng);
+    for _ in 0..=prng.next_u64() % MUTATIONS_MAX {
+        let at = prng.below(input.len() + 1);
+        match prng.next_u64() % 7 {
+            0 => flip_bit(&mut input, prng),
             1 => input.truncate(at),
-            2 => overwrite(&mut input, at, dice),
-            3 => drop(input.splice(at..at, [dice.roll() as u8])),
-            4 => drop(input.drain(at..(at + 1 + dice.below(8)).min(input.len()).max(at))),
-            5 => cross(&mut input, at, &pick(dice), dice),
-            _ => double(&mut input, at, dice),
+            2 => write_boundary_value(&mut input, at, prng),
+            3 => drop(input.splice(at..at, [prng.next_u64() as u8])),
+            4 => drop(input.drain(at..(at + 1 + prng.below(8)).min(input.len()).max(at))),
+            5 => splice_tail_from(&mut input, at, &pick(prng), prng),
+            _ => duplicate_range(&mut input, at, prng),
         }
         input.truncate(INPUT_BYTES_MAX);
     }
     input
 }
 
-fn flip(input: &mut [u8], dice: &mut Dice) {
-    let at = dice.below(input.len());
+fn flip_bit(input: &mut [u8], prng: &mut MutatorPrng) {
+    let at = prng.below(input.len());
     if let Some(byte) = input.get_mut(at) {
-        *byte ^= 1 << dice.below(8);
+        *byte ^= 1 << prng.below(8);
     }
 }
 
 /// Writes a boundary value at a position that may hold a length or a count.
-fn overwrite(input: &mut [u8], at: usize, dice: &mut Dice) {
-    let number = EDGES[dice.below(EDGES.len())].to_be_bytes();
-    let width = [1, 2, 4, 8][dice.below(4)];
+fn write_boundary_value(input: &mut [u8], at: usize, prng: &mut MutatorPrng) {
+    let number = BOUNDARY_VALUES[prng.below(BOUNDARY_VALUES.len())].to_be_bytes();
+    let width = [1, 2, 4, 8][prng.below(4)];
     for (byte, new) in input.iter_mut().skip(at).zip(&number[8 - width..]) {
         *byte = *new;
     }
 }
 
-fn cross(input: &mut Vec<u8>, at: usize, other: &[u8], dice: &mut Dice) {
+fn splice_tail_from(input: &mut Vec<u8>, at: usize, other: &[u8], prng: &mut MutatorPrng) {
     input.truncate(at);
-    input.extend_from_slice(&other[dice.below(other.len())..]);
+    input.extend_from_slice(&other[prng.below(other.len())..]);
 }
 
-fn double(input: &mut Vec<u8>, at: usize, dice: &mut Dice) {
-    let end = (at + dice.below(64)).min(input.len());
+fn duplicate_range(input: &mut Vec<u8>, at: usize, prng: &mut MutatorPrng) {
+    let end = (at + prng.below(64)).min(input.len());
     let again = input[at..end].to_vec();
     drop(input.splice(at..at, again));
 }
@@ -117,30 +118,30 @@ mod tests {
 
     #[test]
     fn vectors_hold_bytes_and_texts() {
-        let seeds = vectors();
+        let seeds = seeds_from_vectors();
         assert!(seeds.iter().any(|seed| seed.starts_with(b"CLAV\x01\x01")), "a ciphertext");
         assert!(seeds.iter().any(|seed| seed == b"eu-west"), "a name");
         assert!(seeds.len() > 100, "{}", seeds.len());
     }
 
     #[test]
-    fn a_target_that_does_not_hold_is_told_with_its_input() {
-        let target: Target = ("no-second-c", |input| assert!(input.get(1) != Some(&b'c')));
-        exercise(&[target], &[b"ab".to_vec()], 0);
-        let told = catch_unwind(|| exercise(&[target], &[b"ac".to_vec()], 0)).unwrap_err();
-        let told = told.downcast_ref::<String>().unwrap();
-        assert!(told.contains("no-second-c") && told.ends_with(" 6163"), "{told}");
+    fn failing_target_is_reported_with_its_input() {
+        let target: FuzzTarget = ("no-second-c", |input| assert!(input.get(1) != Some(&b'c')));
+        run_targets(&[target], &[b"ab".to_vec()], 0);
+        let panic = catch_unwind(|| run_targets(&[target], &[b"ac".to_vec()], 0)).unwrap_err();
+        let message = panic.downcast_ref::<String>().unwrap();
+        assert!(message.contains("no-second-c") && message.ends_with(" 6163"), "{message}");
     }
 
     #[test]
     fn mutants_differ_and_are_the_same_at_each_run() {
         static SUM: AtomicUsize = AtomicUsize::new(0);
-        let sum: Target = ("sum", |input| {
+        let sum: FuzzTarget = ("sum", |input| {
             SUM.fetch_add(input.iter().map(|b| usize::from(*b)).sum(), Relaxed);
         });
         let run = || {
             SUM.store(0, Relaxed);
-            exercise(&[sum], &[vec![7; 40]], 500);
+            run_targets(&[sum], &[vec![7; 40]], 500);
             SUM.load(Relaxed)
         };
         let first = run();

@@ -1,17 +1,19 @@
 //! The API for chunk streams. It feeds the caller's pieces into the service, and timestamps each chunk when the node
 //! sends it.
 
-use super::{handed, paged};
-use crate::history::Moment;
+use super::{check_audited, describe_response};
+use crate::cluster::{SimCluster, SimProcess};
+use crate::credentials::SimPrincipal;
+use crate::history::Timestamp;
 use crate::invariants::Invariant;
-use crate::papers::Guest;
-use crate::test_cluster::{Life, TestCluster};
-use claviger_core::audit::OutcomeWord;
+use claviger_core::audit::OutcomeCode;
 use claviger_core::ciphertext::StreamHeader;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
-use claviger_server::service::{ChunkCourse, Chunks, DecryptStreamRequest, EncryptStreamRequest, Piece, StreamStart};
+use claviger_server::service::{
+    ChunkProcessor, ChunkStream, DecryptStreamRequest, EncryptStreamRequest, StreamInput, StreamStart,
+};
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use std::pin::Pin;
@@ -20,34 +22,34 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::task::JoinHandle;
 
 /// The first message of a chunk stream.
-pub enum ChunkRequest {
+pub enum ChunkStreamRequest {
     /// Starts an encryption.
-    Seal(EncryptStreamRequest),
+    Encrypt(EncryptStreamRequest),
     /// Starts a decryption.
-    Open(DecryptStreamRequest),
+    Decrypt(DecryptStreamRequest),
 }
 
 /// The caller's end of an open chunk stream.
-pub struct ChunkLine {
+pub struct ChunkConnection {
     /// Sends input to the node. Dropping it half-closes the stream.
     pub pieces: UnboundedSender<Vec<u8>>,
     /// Receives the node's output.
-    pub heard: UnboundedReceiver<Heard>,
+    pub events: UnboundedReceiver<ChunkEvent>,
     /// The task that serves the stream on the node.
-    pub serving: JoinHandle<()>,
+    pub server_task: JoinHandle<()>,
 }
 
-impl ChunkLine {
+impl ChunkConnection {
     /// Breaks the connection. The node drops the work in progress.
-    pub fn break_off(&self) {
-        self.serving.abort();
+    pub fn disconnect(&self) {
+        self.server_task.abort();
     }
 }
 
 /// A message from the node on a chunk stream.
-pub enum Heard {
+pub enum ChunkEvent {
     /// The node accepted the stream.
-    Begun {
+    Started {
         /// The header that precedes the chunks.
         header: Box<StreamHeader>,
         /// The revision at which the stream was authorized.
@@ -58,161 +60,187 @@ pub enum Heard {
         /// The ciphertext or plaintext.
         bytes: Vec<u8>,
         /// When the node had received all input for this chunk.
-        received: Moment,
+        received: Timestamp,
         /// When the node sent the chunk.
-        handed: Moment,
+        responded: Timestamp,
     },
     /// The stream ended. It is complete if there is no error.
     End {
         /// When the node received its last input.
-        received: Moment,
+        received: Timestamp,
         /// When the node reported the end.
-        handed: Moment,
+        responded: Timestamp,
         /// Why the stream failed, if it did.
-        why: Option<Error>,
+        error: Option<Error>,
     },
 }
 
 /// The input that a node has received on a stream: running byte totals with their times, and the number of the next
 /// audit record when the last piece arrived.
-struct Intake {
-    taken: Vec<(usize, Moment)>,
+struct InputProgress {
+    totals: Vec<(usize, Timestamp)>,
     next_audit_record: u64,
 }
 
-impl Intake {
+impl InputProgress {
     /// When the total reached `bytes`. If it never did, when the last piece arrived.
-    fn had(&self, bytes: usize) -> Moment {
-        let last = self.taken.last().expect("there is an initial entry");
-        self.taken.iter().find(|(sum, _)| *sum >= bytes).unwrap_or(last).1
+    fn received_at(&self, bytes: usize) -> Timestamp {
+        let last = self.totals.last().expect("there is an initial entry");
+        self.totals.iter().find(|(sum, _)| *sum >= bytes).unwrap_or(last).1
     }
 
     /// When the last piece arrived, and the number of the next audit record at that time.
-    fn newest(&self) -> (Moment, u64) {
-        (self.had(usize::MAX), self.next_audit_record)
+    fn last_received(&self) -> (Timestamp, u64) {
+        (self.received_at(usize::MAX), self.next_audit_record)
     }
 }
 
 /// The cluster, the process that serves a stream, and the caller.
-pub(super) type Host = (Arc<TestCluster>, Life, Guest);
+pub(super) type ChunkStreamContext = (Arc<SimCluster>, SimProcess, SimPrincipal);
 /// The node's ends of the two channels of a stream.
-pub(super) type Ends = (UnboundedReceiver<Vec<u8>>, UnboundedSender<Heard>);
+pub(super) type ChunkChannels = (UnboundedReceiver<Vec<u8>>, UnboundedSender<ChunkEvent>);
 
 /// Serves one stream on a node until it ends or the caller disconnects.
-pub(super) async fn serve<L>(host: Host, req: ChunkRequest, ends: Ends, look: L)
-where
-    L: Fn(&Life, &StreamHeader) + Send,
+pub(super) async fn serve<L>(
+    stream_context: ChunkStreamContext,
+    request: ChunkStreamRequest,
+    channels: ChunkChannels,
+    on_header: L,
+) where
+    L: Fn(&SimProcess, &StreamHeader) + Send,
 {
-    match req {
-        ChunkRequest::Seal(req) => pass(host, (Operation::EncryptStream, req), ends, look).await,
+    match request {
+        ChunkStreamRequest::Encrypt(request) => {
+            serve_stream(stream_context, (Operation::EncryptStream, request), channels, on_header).await
+        }
         // A decryption creates no header, so there is none to report.
-        ChunkRequest::Open(req) => pass(host, (Operation::DecryptStream, req), ends, |_, _| ()).await,
+        ChunkStreamRequest::Decrypt(request) => {
+            serve_stream(stream_context, (Operation::DecryptStream, request), channels, |_, _| ()).await
+        }
     }
 }
 
-async fn pass<A: StreamStart, L>(host: Host, (operation, req): (Operation, A), ends: Ends, look: L)
-where
-    L: Fn(&Life, &StreamHeader) + Send,
+async fn serve_stream<A: StreamStart, L>(
+    stream_context: ChunkStreamContext,
+    (operation, request): (Operation, A),
+    channels: ChunkChannels,
+    on_header: L,
+) where
+    L: Fn(&SimProcess, &StreamHeader) + Send,
 {
-    let (cluster, life, _) = &host;
-    let begun = (0, cluster.trace.moment());
-    let intake = Arc::new(Mutex::new(Intake { taken: vec![begun], next_audit_record: life.node.next_audit_record() }));
-    let (frames, heard) = ends;
-    let pieces = pieces((cluster.clone(), life.clone()), req, frames, intake.clone());
-    let chunks = match open(&host, operation, pieces).await {
+    let (cluster, process, _) = &stream_context;
+    let start = (0, cluster.trace.timestamp());
+    let progress = Arc::new(Mutex::new(InputProgress {
+        totals: vec![start],
+        next_audit_record: process.node.next_audit_record_number(),
+    }));
+    let (frames, events) = channels;
+    let pieces = track_pieces((cluster.clone(), process.clone()), request, frames, progress.clone());
+    let chunks = match open_stream(&stream_context, operation, pieces).await {
         Ok(chunks) => chunks,
-        Err(why) => {
-            let (received, handed) = (begun.1, cluster.trace.moment());
+        Err(error) => {
+            let (received, responded) = (start.1, cluster.trace.timestamp());
             // The send fails if the caller has disconnected.
-            heard.send(Heard::End { received, handed, why: Some(why) }).ok();
+            events.send(ChunkEvent::End { received, responded, error: Some(error) }).ok();
             return;
         }
     };
-    look(life, chunks.header());
+    on_header(process, chunks.header());
     let (header, revision) = (Box::new(*chunks.header()), chunks.revision());
-    heard.send(Heard::Begun { header, revision }).ok();
-    hand_over::<A>(&host, chunks, &intake, &heard).await;
+    events.send(ChunkEvent::Started { header, revision }).ok();
+    send_chunks::<A>(&stream_context, chunks, &progress, &events).await;
 }
 
-async fn open<A: StreamStart>(
-    (cluster, life, guest): &Host,
+async fn open_stream<A: StreamStart>(
+    (cluster, process, principal): &ChunkStreamContext,
     operation: Operation,
-    pieces: Pieces<A>,
-) -> Result<Chunks<A::Course, Pieces<A>>, Error> {
-    let (next, service) = (life.node.next_audit_record(), life.node.service());
-    let ctx = service.ctx(Some(&guest.der), operation);
-    let answer = match ctx.known() {
-        Ok(ctx) => service.open_chunks(ctx, pieces).await,
-        Err(why) => Err(why),
+    pieces: PieceStream<A>,
+) -> Result<ChunkStream<A::Processor, PieceStream<A>>, Error> {
+    let (first_record, service) = (process.node.next_audit_record_number(), process.node.service());
+    let ctx = service.request_context(Some(&principal.der), operation);
+    let answer = match ctx.authenticated() {
+        Ok(ctx) => service.open_chunk_stream(ctx, pieces).await,
+        Err(error) => Err(error),
     };
-    paged(cluster, life, guest, (operation, next), ctx.close(answer).await)
+    check_audited(cluster, process, principal, (operation, first_record), ctx.audit_answer(answer).await)
 }
 
-type Pieces<A> = Pin<Box<dyn Stream<Item = Result<Piece<A>, Error>> + Send>>;
+type PieceStream<A> = Pin<Box<dyn Stream<Item = Result<StreamInput<A>, Error>> + Send>>;
 
 /// Turns the caller's input into a stream, and records when the node reads each piece.
-fn pieces<A: StreamStart>(
-    (cluster, life): (Arc<TestCluster>, Life),
-    req: A,
+fn track_pieces<A: StreamStart>(
+    (cluster, process): (Arc<SimCluster>, SimProcess),
+    request: A,
     frames: UnboundedReceiver<Vec<u8>>,
-    intake: Arc<Mutex<Intake>>,
-) -> Pieces<A> {
+    progress: Arc<Mutex<InputProgress>>,
+) -> PieceStream<A> {
     let rest = stream::unfold(frames, move |mut frames| {
-        let (cluster, life, intake) = (cluster.clone(), life.clone(), intake.clone());
+        let (cluster, process, progress) = (cluster.clone(), process.clone(), progress.clone());
         async move {
             let piece = frames.recv().await;
-            let mut intake = intake.lock();
-            let sum = intake.taken.last().map_or(0, |(sum, _)| *sum) + piece.as_ref().map_or(0, Vec::len);
-            intake.taken.push((sum, cluster.trace.moment()));
-            intake.next_audit_record = life.node.next_audit_record();
-            Some((Ok(Piece::Bytes(SecretBytes::take(piece?))), frames))
+            let mut progress = progress.lock();
+            let sum = progress.totals.last().map_or(0, |(sum, _)| *sum) + piece.as_ref().map_or(0, Vec::len);
+            progress.totals.push((sum, cluster.trace.timestamp()));
+            progress.next_audit_record = process.node.next_audit_record_number();
+            Some((Ok(StreamInput::Bytes(SecretBytes::from_vec(piece?))), frames))
         }
     });
-    Box::pin(stream::once(std::future::ready(Ok(Piece::Start(req)))).chain(rest))
+    Box::pin(stream::once(std::future::ready(Ok(StreamInput::Start(request)))).chain(rest))
 }
 
-async fn hand_over<A: StreamStart>(
-    host: &Host,
-    chunks: Chunks<A::Course, Pieces<A>>,
-    intake: &Mutex<Intake>,
-    heard: &UnboundedSender<Heard>,
+async fn send_chunks<A: StreamStart>(
+    stream_context: &ChunkStreamContext,
+    chunks: ChunkStream<A::Processor, PieceStream<A>>,
+    progress: &Mutex<InputProgress>,
+    events: &UnboundedSender<ChunkEvent>,
 ) {
-    let (cluster, mut answers, mut count) = (&host.0, Box::pin(chunks.answers()), 0);
-    let mut why = None;
+    let (cluster, mut answers, mut count) = (&stream_context.0, Box::pin(chunks.into_output_stream()), 0);
+    let mut error = None;
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(bytes) => {
                 count += 1;
-                let received = intake.lock().had(count * <A::Course>::CHUNK_BYTES);
+                let received = progress.lock().received_at(count * <A::Processor>::CHUNK_BYTES);
                 let bytes = bytes.expose().to_vec();
-                heard.send(Heard::Chunk { bytes, received, handed: cluster.trace.moment() }).ok();
+                events.send(ChunkEvent::Chunk { bytes, received, responded: cluster.trace.timestamp() }).ok();
             }
-            Err(failure) => why = Some(failure),
+            Err(failure) => error = Some(failure),
         }
     }
-    let (received, next) = intake.lock().newest();
-    written_down(host, <A::Course>::CHUNK, (count as u64, next), &why);
-    heard.send(Heard::End { received, handed: cluster.trace.moment(), why }).ok();
+    let (received, first_record) = progress.lock().last_received();
+    check_stream_audited(stream_context, <A::Processor>::CHUNK_OPERATION, (count as u64, first_record), &error);
+    events.send(ChunkEvent::End { received, responded: cluster.trace.timestamp(), error }).ok();
 }
 
 /// Checks the audit records of a finished stream: they count its chunks, and a failure has a record of its own. If the
 /// node was sealed or the response grew too old, the caller's error differs from the record, so it is not compared.
-fn written_down((cluster, life, guest): &Host, chunk: Operation, (count, next): (u64, u64), why: &Option<Error>) {
-    if let Some(Error::Internal(cause)) = why {
-        cluster
-            .board
-            .broke(Invariant::Sound, format!("node {} ends a chunk stream with an internal error: {cause}", life.id));
+fn check_stream_audited(
+    (cluster, process, principal): &ChunkStreamContext,
+    chunk: Operation,
+    (count, first_record): (u64, u64),
+    error: &Option<Error>,
+) {
+    if let Some(Error::Internal(cause)) = error {
+        cluster.violations.report(
+            Invariant::NoNodeFailure,
+            format!("node {} ends a chunk stream with an internal error: {cause}", process.id),
+        );
     }
-    if matches!(why, Some(Error::Unavailable(UnavailableReason::AuditLogFull))) {
+    if matches!(error, Some(Error::Unavailable(UnavailableReason::AuditLogFull))) {
         return;
     }
-    let pages = life.node.audit_records_from(next);
+    let records = process.node.audit_records_from(first_record);
     if count > 0 {
-        cluster.audit.items_answered(&handed(cluster, life, guest, chunk, OutcomeWord::Ok), count, &pages);
+        cluster.audit.check_response_items(
+            &describe_response(cluster, process, principal, chunk, OutcomeCode::Ok),
+            count,
+            &records,
+        );
     }
-    let overtaken = matches!(why, Some(Error::Unavailable(UnavailableReason::Overloaded | UnavailableReason::Sealed)));
-    if let (Some(why), false) = (why, overtaken) {
-        let outcome = OutcomeWord::of(&Err::<(), _>(why.clone()));
-        cluster.audit.answered(&handed(cluster, life, guest, chunk, outcome), &pages);
+    let is_withheld =
+        matches!(error, Some(Error::Unavailable(UnavailableReason::Overloaded | UnavailableReason::Sealed)));
+    if let (Some(error), false) = (error, is_withheld) {
+        let outcome = OutcomeCode::from_result(&Err::<(), _>(error.clone()));
+        cluster.audit.check_response(&describe_response(cluster, process, principal, chunk, outcome), &records);
     }
 }

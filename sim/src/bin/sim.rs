@@ -4,9 +4,9 @@
 #![allow(clippy::print_stdout, reason = "a command line tool prints to standard output")]
 
 use clap::Parser;
-use claviger_sim::command::{self, Asked};
+use claviger_sim::cli::{self, SimArgs};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    command::obey(&Asked::parse())
+    cli::run_command(&SimArgs::parse())
 }

@@ -1,19 +1,19 @@
 //! Disk faults: power cuts, I/O errors, a full disk, and corruption while the node is down. Also the raw reads that
 //! checkers use, which bypass all faults.
 
-use super::files::FileBytes;
-use super::platter::{Key, Platter, is_raw};
-use super::{Honesty, NEWEST, SimDisk};
-use crate::dice::Dice;
+use super::files::SimFileState;
+use super::storage::{DiskStorage, StorageKey, is_hashed_by_node};
+use super::{DiskDurability, LATEST_VERSION, SimDisk};
+use crate::prng::Prng;
 use bytes::Bytes;
-use claviger_core::watermark::MARK_BYTES;
-use claviger_env::disk::{Pair, Space};
+use claviger_core::watermark::WATERMARK_BYTES;
+use claviger_env::disk::{KeyValue, Space};
 use std::collections::BTreeMap;
 use std::fmt;
 
 /// A way to corrupt a disk while its node is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Damage {
+pub enum DiskCorruption {
     /// Flips one bit of a value. In `Space::Records` and `Space::Machine`, reads return the corrupt value, and the node
     /// must detect it. Elsewhere, every read of the pair fails, as with RocksDB's checksums.
     BitFlip,
@@ -22,26 +22,26 @@ pub enum Damage {
     /// Overwrites such a pair with the value of another key in the same space.
     MisdirectedWrite,
     /// Flips one bit in the inactive bank, where a snapshot is staged while it is received.
-    StagedFlip,
+    StagedSnapshotFlip,
     /// Flips one bit in the log's durable watermarks. It spares the last one if it can, because a crash could have torn
     /// that.
-    MarkFlip,
+    WatermarkFlip,
     /// Deletes the watermark file.
-    MarkLost,
+    WatermarkLost,
     /// Flips one bit of an audit file. It spares the tail if the file is long enough.
     AuditFlip,
 }
 
 /// The contents of a disk at one point in time.
 #[derive(Clone)]
-pub struct Copy {
-    values: BTreeMap<Key, Bytes>,
+pub struct DiskImage {
+    values: BTreeMap<StorageKey, Bytes>,
     files: BTreeMap<String, Vec<u8>>,
 }
 
 /// How much of a disk image is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
+pub enum RollbackScope {
     /// Tables and files.
     Whole,
     /// Only the tables. The files stay as they are.
@@ -50,13 +50,13 @@ pub enum Extent {
 
 /// The synced part of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Synced {
+pub struct SyncedFile {
     /// The file's name.
     pub name: String,
     /// The synced bytes, from the requested offset on.
     pub bytes: Vec<u8>,
     /// True if the file has no unsynced bytes after them.
-    pub whole: bool,
+    pub is_complete: bool,
 }
 
 impl SimDisk {
@@ -64,135 +64,140 @@ impl SimDisk {
     /// unsynced tail. A file that was never synced may vanish. Earlier I/O errors are cleared. Call this after the
     /// node's tasks have ended.
     pub fn crash(&self) {
-        let (mut platter, dice) = (self.platter.lock(), &self.chances.crash);
-        let kept = dice.roll(0..platter.waiting() + 1);
-        platter.lose_waiting(kept);
-        let kept = match self.honesty {
-            Honesty::Honest => platter.stamp,
-            Honesty::Lying => dice.roll(platter.durable..platter.stamp + 1),
+        let (mut storage, prng) = (self.storage.lock(), &self.prngs.crash);
+        let kept = prng.in_range(0..storage.queued_count() + 1);
+        storage.lose_queued_batches(kept);
+        let kept = match self.durability {
+            DiskDurability::Honest => storage.version,
+            DiskDurability::Lying => prng.in_range(storage.durable_version..storage.version + 1),
         };
-        platter.fall_back(kept);
-        platter.files.retain(|_, file| file.named || dice.once_in(2));
-        for file in platter.files.values_mut() {
+        storage.roll_back_to(kept);
+        storage.files.retain(|_, file| file.is_linked || prng.once_in(2));
+        for file in storage.files.values_mut() {
             let unsynced = file.bytes.len() - file.synced;
-            file.tear(dice.roll(0..unsynced as u64 + 1) as usize);
+            file.tear_tail(prng.in_range(0..unsynced as u64 + 1) as usize);
         }
     }
 
     /// The number of batches lost in all crashes so far.
     pub fn lost_batches(&self) -> u64 {
-        self.platter.lock().lost_batches
+        self.storage.lock().lost_batches
     }
 
     /// Makes the next batch or file sync fail. Only a crash reveals whether its data became durable. Until then, as on
     /// the real disk, all later batches fail, or all later writes to that file.
     pub fn fail_next_write(&self) {
-        self.platter.lock().fail_next = true;
+        self.storage.lock().fail_next = true;
     }
 
     /// Fills the disk. Batches with puts, appends, and syncs of new bytes fail.
     pub fn fill(&self) {
-        self.platter.lock().full = true;
+        self.storage.lock().full = true;
     }
 
     /// Frees space again. A node whose batch has failed must still restart.
-    pub fn free(&self) {
-        self.platter.lock().full = false;
+    pub fn free_space(&self) {
+        self.storage.lock().full = false;
     }
 
     /// Erases the disk, as if it had been replaced. Call this after the node's tasks have ended.
     pub fn wipe(&self) {
-        self.platter.lock().wipe();
+        self.storage.lock().wipe();
     }
 
     /// Copies the disk. The node must be down.
-    pub fn copy(&self) -> Copy {
-        let platter = self.platter.lock();
-        let values = platter.live().map(|(key, value)| (key.clone(), value.clone())).collect();
-        Copy { values, files: platter.files.iter().map(|(name, file)| (name.clone(), file.bytes.clone())).collect() }
+    pub fn capture_image(&self) -> DiskImage {
+        let storage = self.storage.lock();
+        let values = storage.live_pairs().map(|(key, value)| (key.clone(), value.clone())).collect();
+        DiskImage {
+            values,
+            files: storage.files.iter().map(|(name, file)| (name.clone(), file.bytes.clone())).collect(),
+        }
     }
 
     /// Rolls the disk back to an earlier image. The node must be down.
-    pub fn put_back(&self, copy: &Copy, extent: Extent) {
-        self.platter.lock().put_back(copy, extent);
+    pub fn restore_image(&self, image: &DiskImage, scope: RollbackScope) {
+        self.storage.lock().restore_image(image, scope);
     }
 
     /// Corrupts the disk of a node that is down. Returns a description, or `None` if there was nothing to corrupt.
-    pub fn damage(&self, kind: Damage) -> Option<String> {
-        let (platter, dice) = (&mut *self.platter.lock(), &self.chances.damage);
+    pub fn corrupt(&self, kind: DiskCorruption) -> Option<String> {
+        let (storage, prng) = (&mut *self.storage.lock(), &self.prngs.damage);
         match kind {
-            Damage::BitFlip => flip_bit(platter, dice),
-            Damage::LostWrite => lose_write(platter, dice),
-            Damage::MisdirectedWrite => misdirect_write(platter, dice),
-            Damage::StagedFlip => flip_staged(platter, dice),
-            Damage::MarkFlip => flip_mark(platter, dice),
-            Damage::MarkLost => lose_mark(platter),
-            Damage::AuditFlip => flip_audit(platter, dice),
+            DiskCorruption::BitFlip => flip_bit(storage, prng),
+            DiskCorruption::LostWrite => lose_write(storage, prng),
+            DiskCorruption::MisdirectedWrite => misdirect_write(storage, prng),
+            DiskCorruption::StagedSnapshotFlip => flip_staged_snapshot_bit(storage, prng),
+            DiskCorruption::WatermarkFlip => flip_watermark_bit(storage, prng),
+            DiskCorruption::WatermarkLost => remove_watermark_file(storage),
+            DiskCorruption::AuditFlip => flip_audit_file_bit(storage, prng),
         }
     }
 
     /// All live pairs in order, without checksum checks.
-    pub fn image(&self) -> Vec<(Space, Bytes, Bytes)> {
-        let live = self.platter.lock();
-        live.live().map(|((space, key), value)| (*space, key.clone(), value.clone())).collect()
+    pub fn raw_pairs(&self) -> Vec<(Space, Bytes, Bytes)> {
+        let storage = self.storage.lock();
+        storage.live_pairs().map(|((space, key), value)| (*space, key.clone(), value.clone())).collect()
     }
 
     /// All files with their contents, including unsynced bytes, in order of name.
-    pub fn file_bytes(&self) -> Vec<(String, Vec<u8>)> {
-        self.platter.lock().files.iter().map(|(name, file)| (name.clone(), file.bytes.clone())).collect()
+    pub fn file_contents(&self) -> Vec<(String, Vec<u8>)> {
+        self.storage.lock().files.iter().map(|(name, file)| (name.clone(), file.bytes.clone())).collect()
     }
 
     /// The synced bytes of all files whose names start with `prefix`, in order of name, beginning at `offset` in
     /// `file`. An empty `file` starts at the first file.
-    pub fn synced_from(&self, prefix: &str, file: &str, offset: usize) -> Vec<Synced> {
-        let platter = self.platter.lock();
-        let files = platter.files.range(file.to_owned()..).filter(|(name, _)| name.starts_with(prefix));
-        let part = |(name, held): (&String, &FileBytes)| {
-            let from = if name == file { offset.min(held.synced) } else { 0 };
-            let whole = held.synced == held.bytes.len();
-            Synced { name: name.clone(), bytes: held.bytes[from..held.synced].to_vec(), whole }
+    pub fn synced_files_from(&self, prefix: &str, file: &str, offset: usize) -> Vec<SyncedFile> {
+        let storage = self.storage.lock();
+        let files = storage.files.range(file.to_owned()..).filter(|(name, _)| name.starts_with(prefix));
+        let part = |(name, contents): (&String, &SimFileState)| {
+            let from = if name == file { offset.min(contents.synced) } else { 0 };
+            let is_complete = contents.synced == contents.bytes.len();
+            SyncedFile { name: name.clone(), bytes: contents.bytes[from..contents.synced].to_vec(), is_complete }
         };
         files.map(part).collect()
     }
 
     /// The latest value of a key, without a checksum check.
-    pub fn pair(&self, space: Space, key: &[u8]) -> Option<Bytes> {
-        let platter = self.platter.lock();
-        platter.newest(&(space, Bytes::copy_from_slice(key))).cloned()
+    pub fn read_raw(&self, space: Space, key: &[u8]) -> Option<Bytes> {
+        let storage = self.storage.lock();
+        storage.latest_value(&(space, Bytes::copy_from_slice(key))).cloned()
     }
 
     /// Up to `limit` latest pairs with `from <= key < to`, without checksum checks.
-    pub fn scan_now(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Vec<Pair> {
-        self.platter.lock().pairs(NEWEST, space, from, to, limit)
+    pub fn scan_raw(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Vec<KeyValue> {
+        self.storage.lock().scan_raw(LATEST_VERSION, space, from, to, limit)
     }
 }
 
-impl Platter {
-    fn put_back(&mut self, copy: &Copy, extent: Extent) {
+impl DiskStorage {
+    fn restore_image(&mut self, image: &DiskImage, scope: RollbackScope) {
         let files = std::mem::take(&mut self.files);
         self.wipe();
-        self.stamp += 1;
-        self.durable = self.stamp;
-        let stamp = self.stamp;
+        self.version += 1;
+        self.durable_version = self.version;
+        let version = self.version;
         self.values =
-            copy.values.iter().map(|(key, value)| (key.clone(), vec![(stamp, Some(value.clone()))])).collect();
-        self.files = match extent {
-            Extent::Whole => copy.files.iter().map(|(name, bytes)| (name.clone(), FileBytes::durable(bytes))).collect(),
-            Extent::Tables => files,
+            image.values.iter().map(|(key, value)| (key.clone(), vec![(version, Some(value.clone()))])).collect();
+        self.files = match scope {
+            RollbackScope::Whole => {
+                image.files.iter().map(|(name, bytes)| (name.clone(), SimFileState::new_durable(bytes))).collect()
+            }
+            RollbackScope::Tables => files,
         };
     }
 
-    fn live(&self) -> impl Iterator<Item = (&Key, &Bytes)> {
-        self.values.iter().filter_map(|(key, held)| Some((key, held.last()?.1.as_ref()?)))
+    fn live_pairs(&self) -> impl Iterator<Item = (&StorageKey, &Bytes)> {
+        self.values.iter().filter_map(|(key, versions)| Some((key, versions.last()?.1.as_ref()?)))
     }
 
-    fn newest(&self, key: &Key) -> Option<&Bytes> {
+    fn latest_value(&self, key: &StorageKey) -> Option<&Bytes> {
         self.values.get(key)?.last()?.1.as_ref()
     }
 
     /// The bank that does not hold the current state. Corruption there affects at most a staged snapshot.
-    fn other_bank(&self) -> [Space; 2] {
-        let count = self.newest(&(Space::Raft, Bytes::from_static(b"bank")));
+    fn inactive_bank(&self) -> [Space; 2] {
+        let count = self.latest_value(&(Space::Raft, Bytes::from_static(b"bank")));
         match count.and_then(|count| count.last()).is_some_and(|last| last % 2 == 1) {
             true => [Space::Records, Space::Machine],
             false => [Space::RecordsOdd, Space::MachineOdd],
@@ -201,17 +206,17 @@ impl Platter {
 
     /// Repairs the remaining bit flips in a staged snapshot. A bit that flips after the node has read the snapshot back
     /// is a different fault, which only a restart would detect.
-    pub(super) fn heal(&mut self) {
-        for (key, wrong, right) in std::mem::take(&mut self.flipped) {
-            if self.newest(&key) == Some(&wrong) {
-                self.forge(&key, Some(right));
+    pub(super) fn repair_staged_flips(&mut self) {
+        for (key, wrong, right) in std::mem::take(&mut self.staged_flips) {
+            if self.latest_value(&key) == Some(&wrong) {
+                self.overwrite_raw(&key, Some(right));
             }
         }
     }
 
     /// Overwrites or removes a value directly, without a batch.
-    fn forge(&mut self, key: &Key, value: Option<Bytes>) {
-        match (value, self.values.get_mut(key).and_then(|held| held.last_mut())) {
+    fn overwrite_raw(&mut self, key: &StorageKey, value: Option<Bytes>) {
+        match (value, self.values.get_mut(key).and_then(|versions| versions.last_mut())) {
             (Some(value), Some(newest)) => newest.1 = Some(value),
             (Some(_), None) => (),
             (None, _) => _ = self.values.remove(key),
@@ -220,120 +225,121 @@ impl Platter {
     }
 }
 
-fn flip_bit(platter: &mut Platter, dice: &Dice) -> Option<String> {
-    let whole = |key: &Key, value: &Bytes| !value.is_empty() && !platter.mismatched.contains(key);
-    let other = platter.other_bank();
-    let inhabited = |space: &Space| platter.live().any(|(key, value)| key.0 == *space && whole(key, value));
+fn flip_bit(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
+    let is_intact = |key: &StorageKey, value: &Bytes| !value.is_empty() && !storage.bad_checksums.contains(key);
+    let inactive = storage.inactive_bank();
+    let has_intact_value =
+        |space: &Space| storage.live_pairs().any(|(key, value)| key.0 == *space && is_intact(key, value));
     // Choose the space first, or the log would be hit almost every time.
-    let of_the_state = Space::ALL.into_iter().filter(|space| !other.contains(space));
-    let space = one_of(of_the_state.filter(inhabited).collect(), dice)?;
-    let keys = platter.live().filter(|(key, value)| key.0 == space && whole(key, value));
-    let key = one_of(keys.map(|(key, _)| key.clone()).collect(), dice)?;
-    let mut value = platter.newest(&key)?.to_vec();
-    let (byte, bit) = flip(&mut value, dice);
-    let told = format!("bit {bit} of byte {byte} of {} is flipped", Shown(&key));
-    if is_raw(space) {
-        platter.forge(&key, Some(value.into()));
+    let active_spaces = Space::ALL.into_iter().filter(|space| !inactive.contains(space));
+    let space = take_random(active_spaces.filter(has_intact_value).collect(), prng)?;
+    let keys = storage.live_pairs().filter(|(key, value)| key.0 == space && is_intact(key, value));
+    let key = take_random(keys.map(|(key, _)| key.clone()).collect(), prng)?;
+    let mut value = storage.latest_value(&key)?.to_vec();
+    let (byte, bit) = flip_random_bit(&mut value, prng);
+    let description = format!("bit {bit} of byte {byte} of {} is flipped", DisplayKey(&key));
+    if is_hashed_by_node(space) {
+        storage.overwrite_raw(&key, Some(value.into()));
     } else {
-        platter.mismatched.insert(key);
+        storage.bad_checksums.insert(key);
     }
-    Some(told)
+    Some(description)
 }
 
-fn flip_staged(platter: &mut Platter, dice: &Dice) -> Option<String> {
-    let other = platter.other_bank();
-    let staged = platter.live().filter(|(key, value)| other.contains(&key.0) && !value.is_empty());
-    let (key, value) = one_of(staged.map(owned).collect(), dice)?;
+fn flip_staged_snapshot_bit(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
+    let inactive = storage.inactive_bank();
+    let staged = storage.live_pairs().filter(|(key, value)| inactive.contains(&key.0) && !value.is_empty());
+    let (key, value) = take_random(staged.map(clone_pair).collect(), prng)?;
     let mut value = value.to_vec();
-    let (right, (byte, bit)) = (Bytes::from(value.clone()), flip(&mut value, dice));
-    let told = format!("bit {bit} of byte {byte} of {} is flipped", Shown(&key));
+    let (right, (byte, bit)) = (Bytes::from(value.clone()), flip_random_bit(&mut value, prng));
+    let description = format!("bit {bit} of byte {byte} of {} is flipped", DisplayKey(&key));
     let wrong = Bytes::from(value);
-    platter.forge(&key, Some(wrong.clone()));
-    platter.flipped.push((key, wrong, right));
-    Some(told)
+    storage.overwrite_raw(&key, Some(wrong.clone()));
+    storage.staged_flips.push((key, wrong, right));
+    Some(description)
 }
 
-fn lose_write(platter: &mut Platter, dice: &Dice) -> Option<String> {
-    let other = platter.other_bank();
-    let written = platter.previous.iter().filter(|(key, before)| {
-        let now = platter.newest(key);
-        now.is_some() && now != before.as_ref() && !other.contains(&key.0)
+fn lose_write(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
+    let inactive = storage.inactive_bank();
+    let written = storage.previous.iter().filter(|(key, before)| {
+        let now = storage.latest_value(key);
+        now.is_some() && now != before.as_ref() && !inactive.contains(&key.0)
     });
-    let (key, before) = one_of(written.map(|(key, before)| (key.clone(), before.clone())).collect(), dice)?;
-    let told = match &before {
-        Some(_) => format!("{} is what it was before its last write", Shown(&key)),
-        None => format!("{} is gone, as before its first write", Shown(&key)),
+    let (key, before) = take_random(written.map(|(key, before)| (key.clone(), before.clone())).collect(), prng)?;
+    let description = match &before {
+        Some(_) => format!("{} is what it was before its last write", DisplayKey(&key)),
+        None => format!("{} is gone, as before its first write", DisplayKey(&key)),
     };
-    platter.forge(&key, before);
-    Some(told)
+    storage.overwrite_raw(&key, before);
+    Some(description)
 }
 
-fn misdirect_write(platter: &mut Platter, dice: &Dice) -> Option<String> {
-    let other = platter.other_bank();
-    let raw = platter.live().filter(|(key, _)| is_raw(key.0) && !other.contains(&key.0));
-    let raw: Vec<(Key, Bytes)> = raw.map(owned).collect();
-    let (source, value) = one_of(raw.clone(), dice)?;
-    let others = raw.into_iter().filter(|(key, held)| key.0 == source.0 && *held != value);
-    let (target, _) = one_of(others.collect(), dice)?;
-    platter.forge(&target, Some(value));
-    Some(format!("{} has the value of {}", Shown(&target), Shown(&source)))
+fn misdirect_write(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
+    let inactive = storage.inactive_bank();
+    let raw = storage.live_pairs().filter(|(key, _)| is_hashed_by_node(key.0) && !inactive.contains(&key.0));
+    let raw: Vec<(StorageKey, Bytes)> = raw.map(clone_pair).collect();
+    let (source, value) = take_random(raw.clone(), prng)?;
+    let others = raw.into_iter().filter(|(key, current)| key.0 == source.0 && *current != value);
+    let (target, _) = take_random(others.collect(), prng)?;
+    storage.overwrite_raw(&target, Some(value));
+    Some(format!("{} has the value of {}", DisplayKey(&target), DisplayKey(&source)))
 }
 
 /// The name of the watermark file, once it has synced bytes.
-fn marks(platter: &Platter) -> Option<String> {
-    let marks = |(name, file): &(&String, &FileBytes)| name.starts_with("mark-") && file.synced > 0;
-    platter.files.iter().find(marks).map(|(name, _)| name.clone())
+fn watermark_file_name(storage: &DiskStorage) -> Option<String> {
+    let is_watermark_file = |(name, file): &(&String, &SimFileState)| name.starts_with("mark-") && file.synced > 0;
+    storage.files.iter().find(is_watermark_file).map(|(name, _)| name.clone())
 }
 
-fn flip_mark(platter: &mut Platter, dice: &Dice) -> Option<String> {
-    let name = marks(platter)?;
-    let file = platter.files.get_mut(&name)?;
-    let old = file.bytes.len().checked_sub(MARK_BYTES).filter(|old| *old > 0).unwrap_or(file.bytes.len());
-    let (byte, bit) = flip(&mut file.bytes[..old], dice);
+fn flip_watermark_bit(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
+    let name = watermark_file_name(storage)?;
+    let file = storage.files.get_mut(&name)?;
+    let old = file.bytes.len().checked_sub(WATERMARK_BYTES).filter(|old| *old > 0).unwrap_or(file.bytes.len());
+    let (byte, bit) = flip_random_bit(&mut file.bytes[..old], prng);
     Some(format!("bit {bit} of byte {byte} of {name} is flipped"))
 }
 
-fn lose_mark(platter: &mut Platter) -> Option<String> {
-    let name = marks(platter)?;
-    platter.files.remove(&name);
+fn remove_watermark_file(storage: &mut DiskStorage) -> Option<String> {
+    let name = watermark_file_name(storage)?;
+    storage.files.remove(&name);
     Some(format!("{name} is gone"))
 }
 
-fn flip_audit(platter: &mut Platter, dice: &Dice) -> Option<String> {
-    let sealed_records = platter.files.iter().filter(|(name, file)| name.starts_with("audit-") && file.synced > 0);
-    let name = one_of(sealed_records.map(|(name, _)| name.clone()).collect(), dice)?;
-    let file = platter.files.get_mut(&name)?;
-    let (old, place) = match file.synced.checked_sub(NEWEST_BYTES) {
+fn flip_audit_file_bit(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
+    let audit_files = storage.files.iter().filter(|(name, file)| name.starts_with("audit-") && file.synced > 0);
+    let name = take_random(audit_files.map(|(name, _)| name.clone()).collect(), prng)?;
+    let file = storage.files.get_mut(&name)?;
+    let (old, place) = match file.synced.checked_sub(AUDIT_TAIL_BYTES) {
         None | Some(0) => (file.synced, ", in its newest part"),
         Some(old) => (old, ""),
     };
-    let (byte, bit) = flip(&mut file.bytes[..old], dice);
+    let (byte, bit) = flip_random_bit(&mut file.bytes[..old], prng);
     Some(format!("bit {bit} of byte {byte} of {name} ({} bytes){place} is flipped", file.synced))
 }
 
 /// Flips a random bit in `bytes`, which must not be empty. Returns the byte's index and the bit's.
-fn flip(bytes: &mut [u8], dice: &Dice) -> (usize, u64) {
-    let (byte, bit) = (dice.roll(0..bytes.len() as u64) as usize, dice.roll(0..8));
+fn flip_random_bit(bytes: &mut [u8], prng: &Prng) -> (usize, u64) {
+    let (byte, bit) = (prng.in_range(0..bytes.len() as u64) as usize, prng.in_range(0..8));
     bytes[byte] ^= 1 << bit;
     (byte, bit)
 }
 
-fn one_of<T>(mut from: Vec<T>, dice: &Dice) -> Option<T> {
-    (!from.is_empty()).then(|| from.swap_remove(dice.roll(0..from.len() as u64) as usize))
+fn take_random<T>(mut from: Vec<T>, prng: &Prng) -> Option<T> {
+    (!from.is_empty()).then(|| from.swap_remove(prng.in_range(0..from.len() as u64) as usize))
 }
 
-fn owned((key, value): (&Key, &Bytes)) -> (Key, Bytes) {
+fn clone_pair((key, value): (&StorageKey, &Bytes)) -> (StorageKey, Bytes) {
     (key.clone(), value.clone())
 }
 
 /// Formats a key as its space and its bytes in hex.
-struct Shown<'a>(&'a Key);
+struct DisplayKey<'a>(&'a StorageKey);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for DisplayKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}/{}", self.0.0, hex::encode(&self.0.1))
     }
 }
 
 /// The size of an audit file's tail, which a crash could have torn.
-const NEWEST_BYTES: usize = 4 << 10;
+const AUDIT_TAIL_BYTES: usize = 4 << 10;

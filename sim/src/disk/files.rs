@@ -1,104 +1,104 @@
 //! Simulated append-only files. Each tracks how much of it is synced, and whether its directory entry is durable.
 
-use super::{IO_ERROR, NO_SPACE, SimDisk, failed};
+use super::{IO_ERROR, NO_SPACE, SimDisk, disk_error};
 use claviger_env::disk::{AppendFile, BoxFuture, DiskFailed};
 use claviger_env::runtime;
 use std::sync::Arc;
 
 #[derive(Default)]
-pub(super) struct FileBytes {
+pub(super) struct SimFileState {
     pub(super) bytes: Vec<u8>,
     pub(super) synced: usize,
     /// True if the file is certain to exist after a crash: it was synced once, or has survived one.
-    pub(super) named: bool,
+    pub(super) is_linked: bool,
     /// Set when a sync fails, until the next crash. The file's contents are then unknown, and a second sync would prove
     /// nothing.
-    broken: Option<DiskFailed>,
+    sync_error: Option<DiskFailed>,
     /// Each open handle holds a clone.
-    held: Arc<()>,
+    open_handles: Arc<()>,
 }
 
-impl FileBytes {
+impl SimFileState {
     /// A file whose contents are all durable.
-    pub(super) fn durable(bytes: &[u8]) -> FileBytes {
-        FileBytes { bytes: bytes.to_vec(), synced: bytes.len(), named: true, ..FileBytes::default() }
+    pub(super) fn new_durable(bytes: &[u8]) -> SimFileState {
+        SimFileState { bytes: bytes.to_vec(), synced: bytes.len(), is_linked: true, ..SimFileState::default() }
     }
 
     /// True if a handle to the file is open.
-    pub(super) fn is_held(&self) -> bool {
-        Arc::strong_count(&self.held) > 1
+    pub(super) fn is_open(&self) -> bool {
+        Arc::strong_count(&self.open_handles) > 1
     }
 
-    fn good(&self) -> Result<(), DiskFailed> {
-        self.broken.clone().map_or(Ok(()), Err)
+    fn check_not_failed(&self) -> Result<(), DiskFailed> {
+        self.sync_error.clone().map_or(Ok(()), Err)
     }
 
-    fn unsynced(&self, length: usize) -> bool {
+    fn has_unsynced_before(&self, length: usize) -> bool {
         length.min(self.bytes.len()) > self.synced
     }
 
     fn make_durable(&mut self, length: usize) {
         self.synced = self.synced.max(length.min(self.bytes.len()));
-        self.named = true;
+        self.is_linked = true;
     }
 
     /// Simulates a power cut: only `kept` bytes of the unsynced tail survive, so the last write may be torn.
-    pub(super) fn tear(&mut self, kept: usize) {
+    pub(super) fn tear_tail(&mut self, kept: usize) {
         self.bytes.truncate(self.synced + kept);
-        (self.synced, self.named, self.broken) = (self.bytes.len(), true, None);
-        self.held = Arc::default();
+        (self.synced, self.is_linked, self.sync_error) = (self.bytes.len(), true, None);
+        self.open_handles = Arc::default();
     }
 }
 
 pub(super) struct SimFile {
     disk: SimDisk,
     name: String,
-    _held: Arc<()>,
+    _open_handle: Arc<()>,
 }
 
 impl SimFile {
     pub(super) fn new(disk: SimDisk, name: &str) -> SimFile {
-        let held = disk.platter.lock().files.entry(name.to_owned()).or_default().held.clone();
-        SimFile { disk, name: name.to_owned(), _held: held }
+        let open_handles = disk.storage.lock().files.entry(name.to_owned()).or_default().open_handles.clone();
+        SimFile { disk, name: name.to_owned(), _open_handle: open_handles }
     }
 
-    fn with<R>(&self, doing: &'static str, f: impl FnOnce(&mut FileBytes) -> R) -> Result<R, DiskFailed> {
-        let mut platter = self.disk.platter.lock();
-        platter.files.get_mut(&self.name).map(f).ok_or_else(|| failed(doing, "the file was removed"))
+    fn with_state<R>(&self, doing: &'static str, f: impl FnOnce(&mut SimFileState) -> R) -> Result<R, DiskFailed> {
+        let mut storage = self.disk.storage.lock();
+        storage.files.get_mut(&self.name).map(f).ok_or_else(|| disk_error(doing, "the file was removed"))
     }
 
     /// Makes the first `length` bytes durable, or marks the file as failed.
     fn finish_sync(&self, length: usize) -> Result<(), DiskFailed> {
-        let mut platter = self.disk.platter.lock();
-        let (full, fails) = (platter.full, platter.fail_next);
-        let file = platter.files.get_mut(&self.name).ok_or_else(|| failed(SYNCING, "the file was removed"))?;
-        file.good()?;
-        let why = match (full && file.unsynced(length), fails) {
-            (true, _) => failed(SYNCING, NO_SPACE),
-            (false, true) => failed(SYNCING, IO_ERROR),
+        let mut storage = self.disk.storage.lock();
+        let (full, fails) = (storage.full, storage.fail_next);
+        let file = storage.files.get_mut(&self.name).ok_or_else(|| disk_error(SYNCING, "the file was removed"))?;
+        file.check_not_failed()?;
+        let error = match (full && file.has_unsynced_before(length), fails) {
+            (true, _) => disk_error(SYNCING, NO_SPACE),
+            (false, true) => disk_error(SYNCING, IO_ERROR),
             (false, false) => {
                 file.make_durable(length);
                 return Ok(());
             }
         };
         // The data may have reached the disk although the sync failed.
-        if why.cause == IO_ERROR && self.disk.chances.failure.once_in(2) {
+        if error.cause == IO_ERROR && self.disk.prngs.failure.once_in(2) {
             file.make_durable(length);
         }
-        file.broken = Some(why.clone());
-        platter.fail_next &= why.cause != IO_ERROR;
-        self.disk.tell(&why);
-        Err(why)
+        file.sync_error = Some(error.clone());
+        storage.fail_next &= error.cause != IO_ERROR;
+        self.disk.trace_failure(&error);
+        Err(error)
     }
 }
 
 impl AppendFile for SimFile {
     fn append(&self, bytes: &[u8]) -> Result<(), DiskFailed> {
-        let full = self.disk.platter.lock().full;
-        self.with(APPENDING, |file| {
-            file.good()?;
+        let full = self.disk.storage.lock().full;
+        self.with_state(APPENDING, |file| {
+            file.check_not_failed()?;
             if full && !bytes.is_empty() {
-                return Err(failed(APPENDING, NO_SPACE));
+                return Err(disk_error(APPENDING, NO_SPACE));
             }
             file.bytes.extend_from_slice(bytes);
             Ok(())
@@ -106,9 +106,9 @@ impl AppendFile for SimFile {
     }
 
     fn sync(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        let latency = self.disk.latency();
+        let latency = self.disk.random_latency();
         let file = SimFile::new(self.disk.clone(), &self.name);
-        let length = self.with(SYNCING, |file| file.bytes.len());
+        let length = self.with_state(SYNCING, |file| file.bytes.len());
         Box::pin(async move {
             let length = length?;
             runtime::sleep(latency).await;
@@ -117,20 +117,20 @@ impl AppendFile for SimFile {
     }
 
     fn len(&self) -> Result<u64, DiskFailed> {
-        self.with("measuring a file", |file| file.bytes.len() as u64)
+        self.with_state("measuring a file", |file| file.bytes.len() as u64)
     }
 
     fn read_at(&self, offset: u64, count: usize) -> Result<Vec<u8>, DiskFailed> {
-        self.with("reading a file", |file| {
+        self.with_state("reading a file", |file| {
             let from = (offset as usize).min(file.bytes.len());
             let to = from.saturating_add(count).min(file.bytes.len());
             file.bytes[from..to].to_vec()
         })
     }
 
-    fn cut(&self, length: u64) -> Result<(), DiskFailed> {
-        self.with("cutting a file", |file| {
-            file.good()?;
+    fn truncate(&self, length: u64) -> Result<(), DiskFailed> {
+        self.with_state("cutting a file", |file| {
+            file.check_not_failed()?;
             file.bytes.truncate(length as usize);
             file.synced = file.synced.min(file.bytes.len());
             Ok(())

@@ -5,35 +5,35 @@
 
 mod faults;
 mod files;
-mod platter;
+mod storage;
 
-pub use faults::{Copy, Damage, Extent, Synced};
+pub use faults::{DiskCorruption, DiskImage, RollbackScope, SyncedFile};
 
-use crate::dice::Dice;
+use crate::prng::Prng;
 use crate::trace::Trace;
 use bytes::Bytes;
-use claviger_env::disk::{AppendFile, Batch, BoxFuture, Disk, DiskFailed, Pair, Reading, Space};
+use claviger_env::disk::{AppendFile, Batch, BoxFuture, Disk, DiskFailed, DiskReader, KeyValue, Space};
 use claviger_env::runtime;
 use files::SimFile;
 use parking_lot::Mutex;
-use platter::Platter;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use storage::DiskStorage;
 use tokio::sync::oneshot;
 
 /// A disk that outlives the processes of its node. Clones share the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
-    platter: Arc<Mutex<Platter>>,
-    chances: Arc<Chances>,
+    storage: Arc<Mutex<DiskStorage>>,
+    prngs: Arc<DiskPrngs>,
     trace: Arc<Trace>,
-    honesty: Honesty,
+    durability: DiskDurability,
 }
 
 /// Whether the disk acknowledges a batch only once it is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Honesty {
+pub enum DiskDurability {
     /// An acknowledged batch is durable, as the `Disk` trait requires.
     Honest,
     /// A planted bug: a batch is visible and acknowledged some time before it is durable.
@@ -42,7 +42,7 @@ pub enum Honesty {
 
 /// The disk's latency and stalls.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DiskWeather {
+pub struct DiskFaultOptions {
     /// How long a batch or a sync takes, in microseconds.
     pub latency_us: Range<u64>,
     /// One write in this many stalls for up to `stall_us_max`. 0 means never.
@@ -51,177 +51,186 @@ pub struct DiskWeather {
     pub stall_us_max: u64,
 }
 
-impl Default for DiskWeather {
+impl Default for DiskFaultOptions {
     fn default() -> Self {
-        DiskWeather { latency_us: 50..4_000, stall_once_in: 50, stall_us_max: 40_000 }
+        DiskFaultOptions { latency_us: 50..4_000, stall_once_in: 50, stall_us_max: 40_000 }
     }
 }
 
 /// One generator for each kind of disk fault, so that disabling one kind does not shift the others.
-struct Chances {
-    latency: Dice,
-    crash: Dice,
-    failure: Dice,
-    damage: Dice,
+struct DiskPrngs {
+    latency: Prng,
+    crash: Prng,
+    failure: Prng,
+    damage: Prng,
 }
 
-impl Chances {
-    fn new(seed: u64) -> Chances {
-        let dice = |purpose| Dice::of(seed, purpose);
-        Chances {
-            latency: dice("disk latency"),
-            crash: dice("disk crash"),
-            failure: dice("disk failure"),
-            damage: dice("disk damage"),
+impl DiskPrngs {
+    fn new(seed: u64) -> DiskPrngs {
+        let prng = |purpose| Prng::new(seed, purpose);
+        DiskPrngs {
+            latency: prng("disk latency"),
+            crash: prng("disk crash"),
+            failure: prng("disk failure"),
+            damage: prng("disk damage"),
         }
     }
 }
 
 impl SimDisk {
     /// An empty disk, seeded from the trace's generator.
-    pub fn new(trace: Arc<Trace>, honesty: Honesty) -> Self {
-        let seed = trace.roll(0..u64::MAX);
-        SimDisk { honesty, ..SimDisk::seeded(trace, seed) }
+    pub fn new(trace: Arc<Trace>, durability: DiskDurability) -> Self {
+        let seed = trace.random_in_range(0..u64::MAX);
+        SimDisk { durability, ..SimDisk::with_seed(trace, seed) }
     }
 
     /// An empty disk that does not lie, with the given seed.
-    pub fn seeded(trace: Arc<Trace>, seed: u64) -> Self {
-        SimDisk { platter: Arc::default(), chances: Arc::new(Chances::new(seed)), trace, honesty: Honesty::Honest }
+    pub fn with_seed(trace: Arc<Trace>, seed: u64) -> Self {
+        SimDisk {
+            storage: Arc::default(),
+            prngs: Arc::new(DiskPrngs::new(seed)),
+            trace,
+            durability: DiskDurability::Honest,
+        }
     }
 
     /// Sets latency and stalls, from the next write on.
-    pub fn weather(&self, weather: DiskWeather) {
-        self.platter.lock().weather = weather;
+    pub fn set_fault_options(&self, fault_options: DiskFaultOptions) {
+        self.storage.lock().fault_options = fault_options;
     }
 
     /// Adds a fixed latency, in microseconds, to every batch and sync, on top of the fault options. This models a disk
     /// that is always slow.
-    pub fn delay_syncs(&self, us: u64) {
-        self.platter.lock().sync_us = us;
+    pub fn set_extra_latency(&self, us: u64) {
+        self.storage.lock().extra_latency_us = us;
     }
 
     /// Applies and acknowledges a batch at once, but makes it durable only 100 to 900 ms later.
-    fn lie(&self, write: u64) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        let (platter, lag) = (self.platter.clone(), self.chances.latency.roll(100..900));
-        let (stamp, result) = {
-            let mut platter = platter.lock();
-            let result = self.settle(&mut platter, write);
-            (platter.stamp, result)
+    fn acknowledge_early(&self, write: u64) -> BoxFuture<'static, Result<(), DiskFailed>> {
+        let (storage, lag) = (self.storage.clone(), self.prngs.latency.in_range(100..900));
+        let (version, result) = {
+            let mut storage = storage.lock();
+            let result = self.complete_write(&mut storage, write);
+            (storage.version, result)
         };
         runtime::spawn(async move {
             runtime::sleep(Duration::from_millis(lag)).await;
-            let mut platter = platter.lock();
-            platter.durable = platter.durable.max(stamp.min(platter.stamp));
+            let mut storage = storage.lock();
+            storage.durable_version = storage.durable_version.max(version.min(storage.version));
         });
         Box::pin(async { result })
     }
 
     /// Applies all queued batches up to number `write`, and returns the result of that one.
-    fn settle(&self, platter: &mut Platter, write: u64) -> Result<(), DiskFailed> {
-        let broke = platter.settle(write);
-        if let Some(why) = broke {
-            self.tell(&why);
+    fn complete_write(&self, storage: &mut DiskStorage, write: u64) -> Result<(), DiskFailed> {
+        let failure = storage.apply_up_to(write);
+        if let Some(error) = failure {
+            self.trace_failure(&error);
         }
-        platter.verdict(write)
+        storage.write_result(write)
     }
 
     /// Adds a disk failure to the trace.
-    fn tell(&self, why: &DiskFailed) {
-        self.trace.note(runtime::here().map_or(0, |node| node.id()), &why.to_string());
+    fn trace_failure(&self, error: &DiskFailed) {
+        self.trace.log(runtime::current_context().map_or(0, |node| node.id()), &error.to_string());
     }
 
-    fn latency(&self) -> Duration {
-        let (weather, always) = {
-            let platter = self.platter.lock();
-            (platter.weather.clone(), platter.sync_us)
+    fn random_latency(&self) -> Duration {
+        let (fault_options, extra_us) = {
+            let storage = self.storage.lock();
+            (storage.fault_options.clone(), storage.extra_latency_us)
         };
-        let dice = &self.chances.latency;
-        let stall = if dice.once_in(weather.stall_once_in) { dice.roll(0..weather.stall_us_max + 1) } else { 0 };
-        let Range { start, end } = weather.latency_us;
-        Duration::from_micros(dice.roll(start..end.max(start + 1)) + stall + always)
+        let prng = &self.prngs.latency;
+        let stall = if prng.once_in(fault_options.stall_once_in) {
+            prng.in_range(0..fault_options.stall_us_max + 1)
+        } else {
+            0
+        };
+        let Range { start, end } = fault_options.latency_us;
+        Duration::from_micros(prng.in_range(start..end.max(start + 1)) + stall + extra_us)
     }
 }
 
-impl Reading for SimDisk {
+impl DiskReader for SimDisk {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
-        self.platter.lock().read(NEWEST, space, key)
+        self.storage.lock().read(LATEST_VERSION, space, key)
     }
 
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
-        self.platter.lock().scan(NEWEST, space, from, to, limit)
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
+        self.storage.lock().scan(LATEST_VERSION, space, from, to, limit)
     }
 }
 
 impl Disk for SimDisk {
     fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        let latency = self.latency();
-        let write = self.platter.lock().queue(batch);
-        if self.honesty == Honesty::Lying {
-            return self.lie(write);
+        let latency = self.random_latency();
+        let write = self.storage.lock().enqueue(batch);
+        if self.durability == DiskDurability::Lying {
+            return self.acknowledge_early(write);
         }
         let (disk, (tx, rx)) = (self.clone(), oneshot::channel());
         runtime::spawn(async move {
             runtime::sleep(latency).await;
-            let mut platter = disk.platter.lock();
-            let result = disk.settle(&mut platter, write);
-            platter.durable = platter.stamp;
+            let mut storage = disk.storage.lock();
+            let result = disk.complete_write(&mut storage, write);
+            storage.durable_version = storage.version;
             // The send fails if the caller has dropped the future.
             let _ = tx.send(result);
         });
-        Box::pin(async { rx.await.unwrap_or_else(|_| Err(failed("writing", "the node is gone"))) })
+        Box::pin(async { rx.await.unwrap_or_else(|_| Err(disk_error("writing", "the node is gone"))) })
     }
 
-    fn pin(&self) -> Arc<dyn Reading> {
-        let stamp = self.platter.lock().pin();
-        Arc::new(Pin { platter: self.platter.clone(), stamp })
+    fn pin_view(&self) -> Arc<dyn DiskReader> {
+        let version = self.storage.lock().pin();
+        Arc::new(PinnedDiskView { storage: self.storage.clone(), version })
     }
 
-    fn open(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
+    fn open_file(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
         Ok(Arc::new(SimFile::new(self.clone(), name)))
     }
 
-    fn files(&self) -> Result<Vec<String>, DiskFailed> {
-        Ok(self.platter.lock().files.keys().cloned().collect())
+    fn list_files(&self) -> Result<Vec<String>, DiskFailed> {
+        Ok(self.storage.lock().files.keys().cloned().collect())
     }
 
-    fn remove(&self, name: &str) -> Result<(), DiskFailed> {
-        let mut platter = self.platter.lock();
-        if platter.files.get(name).is_some_and(files::FileBytes::is_held) {
-            return Err(failed("removing a file", "it is open"));
+    fn remove_file(&self, name: &str) -> Result<(), DiskFailed> {
+        let mut storage = self.storage.lock();
+        if storage.files.get(name).is_some_and(files::SimFileState::is_open) {
+            return Err(disk_error("removing a file", "it is open"));
         }
-        platter.files.remove(name);
+        storage.files.remove(name);
         Ok(())
     }
 }
 
 /// A view of the disk at one version.
-struct Pin {
-    platter: Arc<Mutex<Platter>>,
-    stamp: u64,
+struct PinnedDiskView {
+    storage: Arc<Mutex<DiskStorage>>,
+    version: u64,
 }
 
-impl Drop for Pin {
+impl Drop for PinnedDiskView {
     fn drop(&mut self) {
-        self.platter.lock().unpin(self.stamp);
+        self.storage.lock().unpin(self.version);
     }
 }
 
-impl Reading for Pin {
+impl DiskReader for PinnedDiskView {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
-        self.platter.lock().read(self.stamp, space, key)
+        self.storage.lock().read(self.version, space, key)
     }
 
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
-        self.platter.lock().scan(self.stamp, space, from, to, limit)
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
+        self.storage.lock().scan(self.version, space, from, to, limit)
     }
 }
 
-fn failed(doing: &'static str, cause: &str) -> DiskFailed {
-    DiskFailed { doing, cause: cause.into() }
+fn disk_error(operation: &'static str, cause: &str) -> DiskFailed {
+    DiskFailed { operation, cause: cause.into() }
 }
 
 /// The version that sees all writes.
-const NEWEST: u64 = u64::MAX;
+const LATEST_VERSION: u64 = u64::MAX;
 /// The operating system's message for ENOSPC.
 const NO_SPACE: &str = "no space left on device";
 /// The operating system's message for EIO.

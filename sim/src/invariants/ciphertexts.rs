@@ -1,8 +1,8 @@
 //! Checks that every ciphertext that was ever returned decrypts to its plaintext on every open node, and only with its
 //! context.
 
-use super::{Board, Invariant};
-use crate::dice::Dice;
+use super::{Invariant, Violations};
+use crate::prng::Prng;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::NodeId;
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// A ciphertext that a client has received.
 #[derive(Clone, Debug)]
-pub struct Kept {
+pub struct IssuedCiphertext {
     /// The key's number in this run.
     pub key: u64,
     /// The version that encrypted.
@@ -27,92 +27,92 @@ pub struct Kept {
 }
 
 /// Stores ciphertexts, and checks the results of decrypting them.
-pub struct Ciphertexts {
-    board: Arc<Board>,
-    kept: Mutex<Vec<Kept>>,
+pub struct CiphertextChecker {
+    violations: Arc<Violations>,
+    issued: Mutex<Vec<IssuedCiphertext>>,
     /// The newest stream ciphertexts.
-    streams: Mutex<VecDeque<Kept>>,
+    streams: Mutex<VecDeque<IssuedCiphertext>>,
 }
 
 /// Streams that are kept, at most: each has some hundred kilobytes.
 const STREAMS_KEPT_MAX: usize = 32;
 
-impl Ciphertexts {
+impl CiphertextChecker {
     /// A checker without ciphertexts.
-    pub fn new(board: Arc<Board>) -> Self {
-        Ciphertexts { board, kept: Mutex::default(), streams: Mutex::default() }
+    pub fn new(violations: Arc<Violations>) -> Self {
+        CiphertextChecker { violations, issued: Mutex::default(), streams: Mutex::default() }
     }
 
     /// Stores a ciphertext.
-    pub fn keep(&self, kept: Kept) {
-        self.kept.lock().push(kept);
+    pub fn add(&self, issued: IssuedCiphertext) {
+        self.issued.lock().push(issued);
     }
 
     /// A random ciphertext of a key, with a bias to newer ones. None if it has none.
-    pub fn some(&self, key: u64, dice: &Dice) -> Option<Kept> {
-        let kept = self.kept.lock();
-        let of_key: Vec<&Kept> = kept.iter().filter(|k| k.key == key).collect();
+    pub fn pick_random(&self, key: u64, prng: &Prng) -> Option<IssuedCiphertext> {
+        let issued = self.issued.lock();
+        let of_key: Vec<&IssuedCiphertext> = issued.iter().filter(|k| k.key == key).collect();
         let newest = of_key.len().saturating_sub(20);
-        let among = if dice.once_in(2) { &of_key[newest..] } else { &of_key[..] };
-        dice.pick(among).map(|kept| (*kept).clone())
+        let among = if prng.once_in(2) { &of_key[newest..] } else { &of_key[..] };
+        prng.pick(among).map(|issued| (*issued).clone())
     }
 
     /// Stores a stream ciphertext.
-    pub fn keep_stream(&self, kept: Kept) {
+    pub fn add_stream(&self, issued: IssuedCiphertext) {
         let mut streams = self.streams.lock();
-        streams.push_back(kept);
+        streams.push_back(issued);
         if streams.len() > STREAMS_KEPT_MAX {
             streams.pop_front();
         }
     }
 
     /// A random stream ciphertext of a key. None if it has none.
-    pub fn some_stream(&self, key: u64, dice: &Dice) -> Option<Kept> {
+    pub fn pick_random_stream(&self, key: u64, prng: &Prng) -> Option<IssuedCiphertext> {
         let streams = self.streams.lock();
-        let of_key: Vec<&Kept> = streams.iter().filter(|kept| kept.key == key).collect();
-        dice.pick(&of_key).map(|kept| (*kept).clone())
+        let of_key: Vec<&IssuedCiphertext> = streams.iter().filter(|issued| issued.key == key).collect();
+        prng.pick(&of_key).map(|issued| (*issued).clone())
     }
 
     /// Checks that a truncated or reordered stream did not decrypt as complete.
-    pub fn spoiled(&self, node: NodeId, kept: &Kept, whole: bool) {
-        self.board.expect(Invariant::Ciphertexts, !whole, || {
+    pub fn check_tampered_stream(&self, node: NodeId, issued: &IssuedCiphertext, whole: bool) {
+        self.violations.check(Invariant::Decryptable, !whole, || {
             format!(
                 "a stream of key {} version {} was tampered with, but decrypted as complete on node {node}",
-                kept.key, kept.version
+                issued.key, issued.version
             )
         });
     }
 
     /// At most `count` ciphertexts, evenly spread over all.
-    pub fn spread(&self, count: usize) -> Vec<Kept> {
-        let kept = self.kept.lock();
-        let step = kept.len().div_ceil(count.max(1)).max(1);
-        kept.iter().step_by(step).cloned().collect()
+    pub fn sample_evenly(&self, count: usize) -> Vec<IssuedCiphertext> {
+        let issued = self.issued.lock();
+        let step = issued.len().div_ceil(count.max(1)).max(1);
+        issued.iter().step_by(step).cloned().collect()
     }
 
     /// Checks a decryption with the right context, at a revision no older than that of the encryption.
-    pub fn opened(&self, node: NodeId, kept: &Kept, answer: &Result<Vec<u8>, Error>) {
+    pub fn check_decryption(&self, node: NodeId, issued: &IssuedCiphertext, answer: &Result<Vec<u8>, Error>) {
         let good = match answer {
-            Ok(plaintext) => *plaintext == kept.plaintext,
+            Ok(plaintext) => *plaintext == issued.plaintext,
             Err(Error::InvalidRequest(InvalidRequest::Disabled)) | Err(Error::Denied | Error::Unavailable(_)) => return,
             Err(Error::InvalidRequest(_) | Error::Internal(_) | Error::Unauthenticated(_)) => false,
         };
-        self.board.expect(Invariant::Ciphertexts, good, || {
-            let came = answer.as_ref().map(|_| "another plaintext").map_err(Error::to_string);
-            format!("a ciphertext of key {} version {} on node {node}: {came:?}", kept.key, kept.version)
+        self.violations.check(Invariant::Decryptable, good, || {
+            let result = answer.as_ref().map(|_| "another plaintext").map_err(Error::to_string);
+            format!("a ciphertext of key {} version {} on node {node}: {result:?}", issued.key, issued.version)
         });
     }
 
     /// Checks that a decryption with a wrong context failed.
-    pub fn opened_elsewhere(&self, node: NodeId, kept: &Kept, answer: &Result<Vec<u8>, Error>) {
+    pub fn check_wrong_context(&self, node: NodeId, issued: &IssuedCiphertext, answer: &Result<Vec<u8>, Error>) {
         if matches!(
             answer,
             Err(Error::InvalidRequest(InvalidRequest::Disabled) | Error::Denied | Error::Unavailable(_))
         ) {
             return;
         }
-        self.board.expect(Invariant::Ciphertexts, answer.is_err(), || {
-            format!("a ciphertext of key {} decrypted with a wrong context on node {node}", kept.key)
+        self.violations.check(Invariant::Decryptable, answer.is_err(), || {
+            format!("a ciphertext of key {} decrypted with a wrong context on node {node}", issued.key)
         });
     }
 }
@@ -120,28 +120,29 @@ impl Ciphertexts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::on_a_board;
+    use crate::invariants::with_violations;
 
     #[test]
-    fn only_the_plaintext_is_right_and_only_in_its_context() {
-        on_a_board(|board| {
-            let ciphertexts = Ciphertexts::new(board.clone());
+    fn wrong_plaintext_or_accepted_wrong_context_is_a_violation() {
+        with_violations(|violations| {
+            let ciphertexts = CiphertextChecker::new(violations.clone());
             let plaintext = b"plain".to_vec();
-            let kept = Kept { key: 1, version: 2, ciphertext: vec![1], plaintext, context: None, revision: 1 };
-            ciphertexts.keep(kept.clone());
-            assert_eq!(ciphertexts.spread(5).len(), 1);
-            ciphertexts.opened(NodeId(1), &kept, &Ok(b"plain".to_vec()));
-            ciphertexts.opened(NodeId(1), &kept, &Err(Error::Denied));
-            ciphertexts.opened_elsewhere(NodeId(1), &kept, &Err(InvalidRequest::Undecryptable.into()));
-            assert_eq!(board.broken(), []);
-            ciphertexts.opened(NodeId(1), &kept, &Ok(b"plane".to_vec()));
-            ciphertexts.opened(NodeId(1), &kept, &Err(InvalidRequest::Undecryptable.into()));
-            ciphertexts.opened_elsewhere(NodeId(1), &kept, &Ok(b"plain".to_vec()));
-            assert_eq!(board.broken().len(), 3);
-            ciphertexts.spoiled(NodeId(1), &kept, false);
-            assert_eq!(board.broken().len(), 3);
-            ciphertexts.spoiled(NodeId(1), &kept, true);
-            assert_eq!(board.broken().len(), 4);
+            let issued =
+                IssuedCiphertext { key: 1, version: 2, ciphertext: vec![1], plaintext, context: None, revision: 1 };
+            ciphertexts.add(issued.clone());
+            assert_eq!(ciphertexts.sample_evenly(5).len(), 1);
+            ciphertexts.check_decryption(NodeId(1), &issued, &Ok(b"plain".to_vec()));
+            ciphertexts.check_decryption(NodeId(1), &issued, &Err(Error::Denied));
+            ciphertexts.check_wrong_context(NodeId(1), &issued, &Err(InvalidRequest::Undecryptable.into()));
+            assert_eq!(violations.to_vec(), []);
+            ciphertexts.check_decryption(NodeId(1), &issued, &Ok(b"plane".to_vec()));
+            ciphertexts.check_decryption(NodeId(1), &issued, &Err(InvalidRequest::Undecryptable.into()));
+            ciphertexts.check_wrong_context(NodeId(1), &issued, &Ok(b"plain".to_vec()));
+            assert_eq!(violations.to_vec().len(), 3);
+            ciphertexts.check_tampered_stream(NodeId(1), &issued, false);
+            assert_eq!(violations.to_vec().len(), 3);
+            ciphertexts.check_tampered_stream(NodeId(1), &issued, true);
+            assert_eq!(violations.to_vec().len(), 4);
         });
     }
 }

@@ -3,24 +3,24 @@
 //!
 //! An *incarnation* is one run of a node's process, from a start to the next crash or stop.
 
+pub mod at_most_once;
 pub mod audit;
 pub mod ciphertexts;
-pub mod clear;
-pub mod forged;
-pub mod lifecycle;
+pub mod durability;
+pub mod forgery;
+pub mod key_lifecycle;
+pub mod key_versions;
 pub mod linearizable;
+pub mod member_list;
+pub mod monotonic_time;
 pub mod nonces;
-pub mod once;
-pub mod proven;
 pub mod raft;
 pub mod revocation;
-pub mod roster;
 pub mod sealed;
-pub mod states;
-pub mod survives;
+pub mod secret_leak;
+pub mod snapshot_trust;
+pub mod state_agreement;
 pub mod threshold;
-pub mod time;
-pub mod versions;
 
 use crate::trace::Trace;
 use claviger_core::name::Digest;
@@ -34,15 +34,15 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
     /// Data that was acknowledged or observed is never lost.
-    Survives,
+    Durability,
     /// The history of each key's metadata is linearizable.
     Linearizable,
     /// A version number is used once, for one material, and not before it is committed.
-    Versions,
+    UniqueVersions,
     /// Every ciphertext decrypts to its plaintext on every open node, and only with its context.
-    Ciphertexts,
+    Decryptable,
     /// No two messages share salt and nonce.
-    Nonces,
+    UniqueNonces,
     /// A key or right stops working once its revocation is acknowledged, within the three bounds in `revocation.rs`.
     Revocation,
     /// A sealed node serves no data plane request.
@@ -50,117 +50,117 @@ pub enum Invariant {
     /// Fewer shares than the threshold never open the cluster, and the threshold always does.
     Threshold,
     /// A request takes effect at most once, even if it is retried or its outcome is unknown.
-    Once,
+    AtMostOnce,
     /// All nodes have the same state at the same revision.
-    States,
+    StateAgreement,
     /// A node that installed a snapshot is opened only after other nodes have confirmed that state.
-    Proven,
+    SnapshotTrust,
     /// Each leader id has one leader, logs match and are in order, committed entries never change, and vote and term
     /// never go back.
-    Raft,
+    RaftSafety,
     /// No forged transaction is applied.
-    Forged,
+    NoForgery,
     /// No record, file or frame holds a secret in the clear.
-    Clear,
+    NoSecretLeak,
     /// Every response has its own audit record, durable records stay, and every audit log verifies.
     Audit,
     /// Nodes accept frames only from the member list.
     MemberList,
     /// A call that needs approval is carried out once enough custodians have approved it.
-    Approved,
+    Approvals,
     /// A key is rotated at most once in each period.
     RotatedOnce,
     /// A destroyed version has no material, and never opens again.
     Destroyed,
     /// No version is destroyed before its waiting period has passed.
-    NotEarly,
+    DestroyDelay,
     /// The state does not grow without bound: leftovers of changes are removed.
-    Bounded,
+    BoundedState,
     /// Cluster time and revisions never go back.
-    Time,
+    MonotonicTime,
     /// Once a quorum is free of faults, the cluster answers again in bounded time.
     Liveness,
     /// No node panics, returns an internal error, or exits, unless an injected fault explains it.
-    Sound,
+    NoNodeFailure,
 }
 
 impl Invariant {
     /// All of them.
     pub const ALL: [Invariant; 24] = [
-        Invariant::Survives,
+        Invariant::Durability,
         Invariant::Linearizable,
-        Invariant::Versions,
-        Invariant::Ciphertexts,
-        Invariant::Nonces,
+        Invariant::UniqueVersions,
+        Invariant::Decryptable,
+        Invariant::UniqueNonces,
         Invariant::Revocation,
         Invariant::Sealed,
         Invariant::Threshold,
-        Invariant::Once,
-        Invariant::States,
-        Invariant::Proven,
-        Invariant::Raft,
-        Invariant::Forged,
-        Invariant::Clear,
+        Invariant::AtMostOnce,
+        Invariant::StateAgreement,
+        Invariant::SnapshotTrust,
+        Invariant::RaftSafety,
+        Invariant::NoForgery,
+        Invariant::NoSecretLeak,
         Invariant::Audit,
         Invariant::MemberList,
-        Invariant::Approved,
+        Invariant::Approvals,
         Invariant::RotatedOnce,
         Invariant::Destroyed,
-        Invariant::NotEarly,
-        Invariant::Bounded,
-        Invariant::Time,
+        Invariant::DestroyDelay,
+        Invariant::BoundedState,
+        Invariant::MonotonicTime,
         Invariant::Liveness,
-        Invariant::Sound,
+        Invariant::NoNodeFailure,
     ];
 }
 
 impl fmt::Display for Invariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Invariant::Survives => "durability",
+            Invariant::Durability => "durability",
             Invariant::Linearizable => "linearizable",
-            Invariant::Versions => "unique-versions",
-            Invariant::Proven => "snapshot-trust",
-            Invariant::Ciphertexts => "decryptable",
-            Invariant::Nonces => "unique-nonces",
+            Invariant::UniqueVersions => "unique-versions",
+            Invariant::SnapshotTrust => "snapshot-trust",
+            Invariant::Decryptable => "decryptable",
+            Invariant::UniqueNonces => "unique-nonces",
             Invariant::Revocation => "revocation",
             Invariant::Sealed => "sealed",
             Invariant::Threshold => "threshold",
-            Invariant::Once => "at-most-once",
-            Invariant::States => "state-agreement",
-            Invariant::Raft => "raft-safety",
-            Invariant::Forged => "no-forgery",
-            Invariant::Clear => "no-secret-leak",
+            Invariant::AtMostOnce => "at-most-once",
+            Invariant::StateAgreement => "state-agreement",
+            Invariant::RaftSafety => "raft-safety",
+            Invariant::NoForgery => "no-forgery",
+            Invariant::NoSecretLeak => "no-secret-leak",
             Invariant::Audit => "audit",
             Invariant::MemberList => "member-list",
-            Invariant::Approved => "approvals",
+            Invariant::Approvals => "approvals",
             Invariant::RotatedOnce => "rotated-once",
             Invariant::Destroyed => "destroyed",
-            Invariant::NotEarly => "destroy-delay",
-            Invariant::Bounded => "bounded-state",
-            Invariant::Time => "monotonic-time",
+            Invariant::DestroyDelay => "destroy-delay",
+            Invariant::BoundedState => "bounded-state",
+            Invariant::MonotonicTime => "monotonic-time",
             Invariant::Liveness => "liveness",
-            Invariant::Sound => "no-node-failure",
+            Invariant::NoNodeFailure => "no-node-failure",
         })
     }
 }
 
 /// One violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     /// The violated invariant.
     pub invariant: Invariant,
     /// When it was noticed, since the start of the run.
     pub at: Duration,
     /// A description of what was observed.
-    pub what: String,
+    pub message: String,
 }
 
 /// A genuine share, as it was dealt to a custodian.
 #[derive(Clone, Copy, Debug)]
-pub struct TrueShare {
+pub struct GenuineShare {
     /// The digest by which the cluster config names this share's set.
-    pub sharing: Digest,
+    pub share_set: Digest,
     /// How many shares of the set are needed to open the cluster.
     pub threshold: usize,
     /// The share's x coordinate.
@@ -169,66 +169,66 @@ pub struct TrueShare {
 
 /// Collects the violations of all invariants, and counts their checks. A violation does not end the run, so others may
 /// follow.
-pub struct Board {
+pub struct Violations {
     trace: Arc<Trace>,
-    broken: Mutex<Vec<Broken>>,
-    checked: Mutex<BTreeMap<Invariant, u64>>,
+    reported: Mutex<Vec<Violation>>,
+    check_counts: Mutex<BTreeMap<Invariant, u64>>,
 }
 
 /// Most violations that are kept. Further ones add no information.
-const BROKEN_MAX: usize = 200;
+const VIOLATIONS_MAX: usize = 200;
 
-impl Board {
+impl Violations {
     /// An empty collection.
-    pub fn new(trace: Arc<Trace>) -> Arc<Board> {
-        Arc::new(Board { trace, broken: Mutex::default(), checked: Mutex::default() })
+    pub fn new(trace: Arc<Trace>) -> Arc<Violations> {
+        Arc::new(Violations { trace, reported: Mutex::default(), check_counts: Mutex::default() })
     }
 
     /// Counts a case that could have violated the invariant.
-    pub fn checked(&self, invariant: Invariant) {
-        *self.checked.lock().entry(invariant).or_default() += 1;
+    pub fn count_check(&self, invariant: Invariant) {
+        *self.check_counts.lock().entry(invariant).or_default() += 1;
     }
 
     /// Reports a violation.
-    pub fn broke(&self, invariant: Invariant, what: String) {
-        self.trace.note(0, &format!("VIOLATION {invariant}: {what}"));
-        let mut broken = self.broken.lock();
-        if broken.len() < BROKEN_MAX {
-            broken.push(Broken { invariant, at: self.trace.elapsed(), what });
+    pub fn report(&self, invariant: Invariant, message: String) {
+        self.trace.log(0, &format!("VIOLATION {invariant}: {message}"));
+        let mut reported = self.reported.lock();
+        if reported.len() < VIOLATIONS_MAX {
+            reported.push(Violation { invariant, at: self.trace.elapsed(), message });
         }
     }
 
     /// Counts a check, and reports a violation unless `holds`.
-    pub fn expect(&self, invariant: Invariant, good: bool, what: impl FnOnce() -> String) {
-        self.checked(invariant);
-        if !good {
-            self.broke(invariant, what());
+    pub fn check(&self, invariant: Invariant, holds: bool, message: impl FnOnce() -> String) {
+        self.count_check(invariant);
+        if !holds {
+            self.report(invariant, message());
         }
     }
 
     /// The violations so far.
-    pub fn broken(&self) -> Vec<Broken> {
-        self.broken.lock().clone()
+    pub fn to_vec(&self) -> Vec<Violation> {
+        self.reported.lock().clone()
     }
 
     /// How often each invariant was checked.
-    pub fn counts(&self) -> BTreeMap<Invariant, u64> {
-        self.checked.lock().clone()
+    pub fn check_counts(&self) -> BTreeMap<Invariant, u64> {
+        self.check_counts.lock().clone()
     }
 }
 
 /// Runs a test with an empty `Violations`, in a runtime whose time is paused.
 #[cfg(test)]
-pub(crate) fn on_a_board<T>(test: impl FnOnce(Arc<Board>) -> T) -> T {
+pub(crate) fn with_violations<T>(test: impl FnOnce(Arc<Violations>) -> T) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().expect("a runtime can be made");
-    runtime.block_on(async { test(Board::new(Arc::new(Trace::new(1, None)))) })
+    runtime.block_on(async { test(Violations::new(Arc::new(Trace::new(1, None)))) })
 }
 
 #[cfg(test)]
-impl TrueShare {
+impl GenuineShare {
     /// A share of a set with a threshold of two.
-    pub(crate) fn of_two(index: u8) -> TrueShare {
-        TrueShare { sharing: Digest([1; 32]), threshold: 2, index }
+    pub(crate) fn with_threshold_two(index: u8) -> GenuineShare {
+        GenuineShare { share_set: Digest([1; 32]), threshold: 2, index }
     }
 }

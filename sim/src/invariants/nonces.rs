@@ -1,27 +1,27 @@
 //! Checks that no two messages share salt and nonce, across all nodes, incarnations and keys.
 
-use super::{Board, Invariant};
+use super::{Invariant, Violations};
 use claviger_core::ciphertext::CiphertextHeader;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Remembers the salt and nonce of every ciphertext.
-pub struct Nonces {
-    board: Arc<Board>,
+pub struct NonceChecker {
+    violations: Arc<Violations>,
     seen: Mutex<BTreeSet<([u8; 32], [u8; 12])>>,
 }
 
-impl Nonces {
+impl NonceChecker {
     /// A checker that has observed nothing yet.
-    pub fn new(board: Arc<Board>) -> Self {
-        Nonces { board, seen: Mutex::default() }
+    pub fn new(violations: Arc<Violations>) -> Self {
+        NonceChecker { violations, seen: Mutex::default() }
     }
 
     /// Checks a new ciphertext. Call it only once for each.
-    pub fn ciphertext(&self, header: &CiphertextHeader) {
+    pub fn check_unique(&self, header: &CiphertextHeader) {
         let new = self.seen.lock().insert((header.salt, header.nonce));
-        self.board.expect(Invariant::Nonces, new, || {
+        self.violations.check(Invariant::UniqueNonces, new, || {
             let CiphertextHeader { key, version, .. } = header;
             format!("a message of key {key}, version {version}, has salt and nonce of an earlier one")
         });
@@ -30,7 +30,7 @@ impl Nonces {
 
 #[cfg(test)]
 mod tests {
-    use super::super::on_a_board;
+    use super::super::with_violations;
     use super::*;
     use claviger_core::name::{KeyId, MaterialId};
 
@@ -48,15 +48,15 @@ mod tests {
     }
 
     #[test]
-    fn a_salt_may_serve_twice_but_not_with_one_nonce() {
-        on_a_board(|board| {
-            let nonces = Nonces::new(board.clone());
-            [header(1, 1), header(1, 2), header(2, 1)].iter().for_each(|h| nonces.ciphertext(h));
-            assert_eq!(board.broken(), []);
-            nonces.ciphertext(&header(1, 2));
-            assert_eq!(board.broken().len(), 1);
-            assert_eq!(board.broken()[0].invariant, Invariant::Nonces);
-            assert_eq!(board.counts()[&Invariant::Nonces], 4);
+    fn repeated_salt_and_nonce_pair_is_a_violation() {
+        with_violations(|violations| {
+            let nonces = NonceChecker::new(violations.clone());
+            [header(1, 1), header(1, 2), header(2, 1)].iter().for_each(|h| nonces.check_unique(h));
+            assert_eq!(violations.to_vec(), []);
+            nonces.check_unique(&header(1, 2));
+            assert_eq!(violations.to_vec().len(), 1);
+            assert_eq!(violations.to_vec()[0].invariant, Invariant::UniqueNonces);
+            assert_eq!(violations.check_counts()[&Invariant::UniqueNonces], 4);
         });
     }
 }

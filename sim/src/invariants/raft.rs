@@ -5,7 +5,7 @@
 //! may lead in one term, in ascending order of their numbers. The checker therefore looks for a second leader of one
 //! *pair*, not of one term, because the pair identifies entries. A vote never goes back to a lower pair.
 
-use super::{Board, Invariant};
+use super::{Invariant, Violations};
 use crate::disk::SimDisk;
 use bytes::Bytes;
 use claviger_core::crypto;
@@ -20,56 +20,56 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 /// Term and node of a leader, or of a candidate.
-type Leader = (u64, u64);
+type LeaderId = (u64, u64);
 /// A vote: the candidate, and whether a majority has granted it.
-type Ballot = (Leader, bool);
+type StoredVote = (LeaderId, bool);
 
 /// Observes the Raft messages between nodes, and their disks.
-pub struct Raft {
-    board: Arc<Board>,
-    heard: Mutex<Heard>,
+pub struct RaftChecker {
+    violations: Arc<Violations>,
+    observed: Mutex<RaftObservations>,
 }
 
 #[derive(Default)]
-struct Heard {
+struct RaftObservations {
     /// Every entry that was ever sent, by index and leader: its digest, and the leader of the entry before it.
-    sent: BTreeMap<(u64, Leader), Sent>,
+    sent: BTreeMap<(u64, LeaderId), SentEntry>,
     /// The digest of each committed entry by index, and the first node that had it.
     committed: BTreeMap<u64, (Digest, NodeId)>,
-    voters: BTreeMap<NodeId, Voter>,
+    voters: BTreeMap<NodeId, VoterState>,
     /// The highest vote that was ever read from each disk.
-    ballots: BTreeMap<NodeId, Ballot>,
-    logs: BTreeMap<NodeId, Progress>,
+    stored_votes: BTreeMap<NodeId, StoredVote>,
+    logs: BTreeMap<NodeId, ObservedProgress>,
     /// Nodes whose disk was rolled back, and when.
-    gone_back: BTreeMap<NodeId, Instant>,
+    disk_rolled_back: BTreeMap<NodeId, Instant>,
 }
 
 #[derive(Clone, Copy)]
-struct Sent {
+struct SentEntry {
     digest: Digest,
-    before: Option<Leader>,
+    before: Option<LeaderId>,
 }
 
 /// The votes that a node has granted, and those that it was asked for.
 #[derive(Default)]
-struct Voter {
+struct VoterState {
     /// The greatest vote that it has granted.
-    granted: Leader,
+    granted: LeaderId,
     /// Votes that it was asked for.
-    asked: Vec<Question>,
+    requests: Vec<VoteRequestSeen>,
 }
 
 /// A vote request that a node has received.
-struct Question {
-    candidate: Leader,
+struct VoteRequestSeen {
+    candidate: LeaderId,
     /// What the voter had granted when it was asked.
-    floor: Leader,
+    floor: LeaderId,
 }
 
 /// The last observed progress of a node.
 #[derive(Default)]
-struct Progress {
-    life: u64,
+struct ObservedProgress {
+    incarnation: u64,
     term: u64,
     applied: u64,
     /// The applied index up to which its log was checked.
@@ -79,20 +79,20 @@ struct Progress {
 /// Entries that are remembered, at most: the oldest go first.
 const ENTRIES_MAX: usize = 200_000;
 /// Most vote requests that are remembered for one node.
-const QUESTIONS_MAX: usize = 256;
+const VOTE_REQUESTS_MAX: usize = 256;
 /// Entries that are read from a log at once, at most.
 const READ_ENTRIES_MAX: usize = 100_000;
 
-impl Raft {
+impl RaftChecker {
     /// A checker that has observed nothing yet.
-    pub fn new(board: Arc<Board>) -> Self {
-        Raft { board, heard: Mutex::default() }
+    pub fn new(violations: Arc<Violations>) -> Self {
+        RaftChecker { violations, observed: Mutex::default() }
     }
 
     /// Checks a Raft request when it arrives. `from` itself sent it to `to`, at the time `sent`.
-    pub fn request(&self, from: NodeId, to: NodeId, sent: Instant, body: &[u8]) {
+    pub fn check_request(&self, from: NodeId, to: NodeId, sent: Instant, body: &[u8]) {
         let Ok(request) = pb::RaftRequest::decode(body) else { return };
-        self.silent(
+        self.check_silent_after_rollback(
             from,
             sent,
             match &request.body {
@@ -103,30 +103,32 @@ impl Raft {
                 Some(raft_request::Body::Transfer(_)) | None => None,
             },
         );
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         {
-            let mut heard = self.heard.lock();
+            let mut observed = self.observed.lock();
             match request.body {
                 Some(raft_request::Body::Append(append)) => {
-                    wrong.extend(leads(from, append.vote.as_ref()));
-                    wrong.extend(heard.entries(&append));
+                    problems.extend(check_leader_vote(from, append.vote.as_ref()));
+                    problems.extend(observed.check_append(&append));
                 }
-                Some(raft_request::Body::Snapshot(part)) => wrong.extend(leads(from, part.vote.as_ref())),
-                Some(raft_request::Body::Offer(offer)) => wrong.extend(leads(from, offer.vote.as_ref())),
+                Some(raft_request::Body::Snapshot(part)) => {
+                    problems.extend(check_leader_vote(from, part.vote.as_ref()))
+                }
+                Some(raft_request::Body::Offer(offer)) => problems.extend(check_leader_vote(from, offer.vote.as_ref())),
                 Some(raft_request::Body::Vote(vote)) => {
-                    wrong.extend(heard.voters.entry(to).or_default().ask(from, vote.vote.as_ref()));
+                    problems.extend(observed.voters.entry(to).or_default().record_request(from, vote.vote.as_ref()));
                 }
                 Some(raft_request::Body::PreVote(_) | raft_request::Body::Transfer(_)) | None => return,
             }
         }
-        self.tell(from, &wrong);
+        self.report_problems(from, &problems);
     }
 
     /// Checks the reply of `from` to a request of `to`, when it is sent.
-    pub fn answer(&self, from: NodeId, to: NodeId, question: &[u8], body: &[u8]) {
-        let asked = pb::RaftRequest::decode(question).ok().and_then(|question| question.body);
+    pub fn check_reply(&self, from: NodeId, to: NodeId, request_body: &[u8], body: &[u8]) {
+        let request = pb::RaftRequest::decode(request_body).ok().and_then(|question| question.body);
         let Ok(reply) = pb::RaftReply::decode(body) else { return };
-        self.silent(
+        self.check_silent_after_rollback(
             from,
             Instant::now(),
             match &reply.body {
@@ -135,177 +137,196 @@ impl Raft {
                 Some(raft_reply::Body::Transfer(_)) | None => None,
             },
         );
-        let Some(raft_request::Body::Vote(_)) = asked else { return };
+        let Some(raft_request::Body::Vote(_)) = request else { return };
         let Some(raft_reply::Body::Vote(reply)) = reply.body else { return };
-        let Some(vote) = reply.vote.as_ref().and_then(pair).filter(|vote| reply.granted && vote.1 == to.0) else {
+        let Some(vote) = reply.vote.as_ref().and_then(leader_id).filter(|vote| reply.granted && vote.1 == to.0) else {
             return;
         };
-        let floor = self.heard.lock().voters.entry(from).or_default().grant(vote);
+        let floor = self.observed.lock().voters.entry(from).or_default().record_grant(vote);
         if let Some(floor) = floor {
-            self.board.expect(Invariant::Raft, vote >= floor, || {
-                format!("node {from} voted for {}, but had voted for {} before", named(vote), named(floor))
+            self.violations.check(Invariant::RaftSafety, vote >= floor, || {
+                format!(
+                    "node {from} voted for {}, but had voted for {} before",
+                    format_leader(vote),
+                    format_leader(floor)
+                )
             });
         }
     }
 
     /// Checks that a node's term and applied index do not go back. The reported term may lag behind its vote, so across
     /// incarnations only the vote on its disk counts, which [`RaftChecker::check_disk`] checks.
-    pub fn status(&self, node: NodeId, life: u64, term: u64, applied: u64) {
+    pub fn check_status(&self, node: NodeId, incarnation: u64, term: u64, applied: u64) {
         let was = {
-            let mut heard = self.heard.lock();
-            let log = heard.logs.entry(node).or_default();
+            let mut observed = self.observed.lock();
+            let log = observed.logs.entry(node).or_default();
             // After a restart the log is checked again from the beginning: it must be unchanged.
-            let read = if log.life == life { log.read } else { 0 };
-            std::mem::replace(log, Progress { life, term, applied, read })
+            let read = if log.incarnation == incarnation { log.read } else { 0 };
+            std::mem::replace(log, ObservedProgress { incarnation, term, applied, read })
         };
-        let same_life = was.life == life;
-        self.board.expect(Invariant::Raft, !same_life || term >= was.term, || {
-            format!("node {node}, incarnation {life}, is in term {term}, but was in term {}", was.term)
+        let same_incarnation = was.incarnation == incarnation;
+        self.violations.check(Invariant::RaftSafety, !same_incarnation || term >= was.term, || {
+            format!("node {node}, incarnation {incarnation}, is in term {term}, but was in term {}", was.term)
         });
-        let invariant = if same_life { Invariant::Raft } else { Invariant::Survives };
-        self.board.expect(invariant, applied >= was.applied, || {
-            format!("node {node}, incarnation {life}, has applied {applied} entries, but had applied {}", was.applied)
+        let invariant = if same_incarnation { Invariant::RaftSafety } else { Invariant::Durability };
+        self.violations.check(invariant, applied >= was.applied, || {
+            format!(
+                "node {node}, incarnation {incarnation}, has applied {applied} entries, but had applied {}",
+                was.applied
+            )
         });
     }
 
     /// Checks a node's disk: the entries up to `applied` that are new in this incarnation, the order of those and of
     /// all later ones, and the vote.
-    pub fn log(&self, node: NodeId, applied: u64, disk: &SimDisk) {
-        let read = self.heard.lock().logs.entry(node).or_default().read;
+    pub fn check_disk(&self, node: NodeId, applied: u64, disk: &SimDisk) {
+        let read = self.observed.lock().logs.entry(node).or_default().read;
         let stored = applied_entries(disk, read + 1, applied);
         // Applied entries never change, so the order check starts at the last one that was checked.
-        let mut wrong: Vec<String> = disorder(disk, read).into_iter().collect();
+        let mut problems: Vec<String> = check_log_order(disk, read).into_iter().collect();
         {
-            let mut heard = self.heard.lock();
+            let mut observed = self.observed.lock();
             if let Some((last, _)) = stored.last() {
-                heard.logs.entry(node).or_default().read = *last;
+                observed.logs.entry(node).or_default().read = *last;
             }
-            wrong.extend(stored.into_iter().filter_map(|entry| self.committed(&mut heard, node, entry)));
-            trim(&mut heard.committed);
-            wrong.extend(heard.vote(node, disk));
+            problems
+                .extend(stored.into_iter().filter_map(|entry| self.check_committed_entry(&mut observed, node, entry)));
+            evict_oldest(&mut observed.committed);
+            problems.extend(observed.check_stored_vote(node, disk));
         }
-        self.board.checked(Invariant::Raft);
-        wrong.iter().for_each(|what| self.board.broke(Invariant::Raft, format!("node {node}: {what}")));
+        self.violations.count_check(Invariant::RaftSafety);
+        problems.iter().for_each(|what| self.violations.report(Invariant::RaftSafety, format!("node {node}: {what}")));
     }
 
     /// Compares an applied entry with what other nodes committed at its index. Returns the problem, if there is one.
-    fn committed(&self, heard: &mut Heard, node: NodeId, (index, digest): (u64, Digest)) -> Option<String> {
-        let (was, other) = *heard.committed.entry(index).or_insert((digest, node));
+    fn check_committed_entry(
+        &self,
+        observed: &mut RaftObservations,
+        node: NodeId,
+        (index, digest): (u64, Digest),
+    ) -> Option<String> {
+        let (was, other) = *observed.committed.entry(index).or_insert((digest, node));
         if was != digest {
             return Some(format!("its entry {index} is {digest}, but was {was} on node {other} when committed"));
         }
         if other != node {
-            self.board.checked(Invariant::Raft);
+            self.violations.count_check(Invariant::RaftSafety);
         }
         None
     }
 
     /// Forgets a node's votes and progress, because its disk was wiped or corrupted.
-    pub fn forget(&self, node: NodeId) {
-        let mut heard = self.heard.lock();
-        heard.voters.remove(&node);
-        heard.ballots.remove(&node);
-        heard.logs.remove(&node);
+    pub fn forget_node(&self, node: NodeId) {
+        let mut observed = self.observed.lock();
+        observed.voters.remove(&node);
+        observed.stored_votes.remove(&node);
+        observed.logs.remove(&node);
     }
 
     /// Records that a node's disk was rolled back. From now on it must take no part in Raft.
-    pub fn rolled_back(&self, node: NodeId) {
-        self.forget(node);
-        self.heard.lock().gone_back.insert(node, Instant::now());
+    pub fn on_disk_rollback(&self, node: NodeId) {
+        self.forget_node(node);
+        self.observed.lock().disk_rolled_back.insert(node, Instant::now());
     }
 
     /// Reports a message that a node sent after its disk was rolled back. Earlier messages may still be in flight.
-    fn silent(&self, from: NodeId, at: Instant, says: Option<&'static str>) {
-        let gone_back = self.heard.lock().gone_back.get(&from).is_some_and(|since| at > *since);
-        let Some(says) = says.filter(|_| gone_back) else { return };
-        self.board.broke(Invariant::Raft, format!("node {from} {says}, after its disk was rolled back"));
+    fn check_silent_after_rollback(&self, from: NodeId, at: Instant, action: Option<&'static str>) {
+        let disk_rolled_back = self.observed.lock().disk_rolled_back.get(&from).is_some_and(|since| at > *since);
+        let Some(action) = action.filter(|_| disk_rolled_back) else { return };
+        self.violations.report(Invariant::RaftSafety, format!("node {from} {action}, after its disk was rolled back"));
     }
 
-    fn tell(&self, from: NodeId, wrong: &[String]) {
-        self.board.expect(Invariant::Raft, wrong.is_empty(), || format!("node {from}: {}", wrong.join("; ")));
+    fn report_problems(&self, from: NodeId, problems: &[String]) {
+        self.violations
+            .check(Invariant::RaftSafety, problems.is_empty(), || format!("node {from}: {}", problems.join("; ")));
     }
 }
 
-impl Heard {
+impl RaftObservations {
     /// Checks the entries of an append against all that were sent before. Returns the problem, if there is one.
-    fn entries(&mut self, append: &pb::RaftAppend) -> Option<String> {
-        let mut before = append.previous.as_ref().and_then(position);
-        let mut wrong = None;
+    fn check_append(&mut self, append: &pb::RaftAppend) -> Option<String> {
+        let mut before = append.previous.as_ref().and_then(index_and_leader);
+        let mut problems = None;
         for entry in &append.entries {
-            let Some((index, leader)) = entry.log_id.as_ref().and_then(position) else { continue };
+            let Some((index, leader)) = entry.log_id.as_ref().and_then(index_and_leader) else { continue };
             let before_leader = before.filter(|(before, _)| before + 1 == index).map(|(_, leader)| leader);
-            let new = Sent { digest: digest(&entry.encode_to_vec()), before: before_leader };
+            let new = SentEntry { digest: digest(&entry.encode_to_vec()), before: before_leader };
             let old = self.sent.entry((index, leader)).or_insert(new);
             if old.digest != new.digest {
-                wrong = Some(format!("entry {index} of {} has changed", named(leader)));
+                problems = Some(format!("entry {index} of {} has changed", format_leader(leader)));
             }
             if let (Some(was), Some(is)) = (old.before, new.before)
                 && was != is
             {
-                let (was, is) = (named(was), named(is));
-                wrong = Some(format!(
+                let (was, is) = (format_leader(was), format_leader(is));
+                problems = Some(format!(
                     "entry {index} of {} follows an entry of {is}, but followed one of {was}",
-                    named(leader)
+                    format_leader(leader)
                 ));
             }
             old.before = old.before.or(new.before);
             before = Some((index, leader));
         }
-        trim(&mut self.sent);
-        wrong
+        evict_oldest(&mut self.sent);
+        problems
     }
 
     /// Checks that the vote on a node's disk is not lower than one that it granted, or than one that was there before.
-    fn vote(&mut self, node: NodeId, disk: &SimDisk) -> Vec<String> {
-        let Some(ballot) = ballot(disk) else { return Vec::new() };
-        let highest = self.ballots.entry(node).or_insert(ballot);
-        let fallen = (ballot < *highest).then(|| {
-            let (is, was) = (named(ballot.0), named(highest.0));
-            format!("its disk has the vote for {is} (committed: {}), but had that for {was} ({})", ballot.1, highest.1)
+    fn check_stored_vote(&mut self, node: NodeId, disk: &SimDisk) -> Vec<String> {
+        let Some(stored) = read_stored_vote(disk) else { return Vec::new() };
+        let highest = self.stored_votes.entry(node).or_insert(stored);
+        let fallen = (stored < *highest).then(|| {
+            let (is, was) = (format_leader(stored.0), format_leader(highest.0));
+            format!("its disk has the vote for {is} (committed: {}), but had that for {was} ({})", stored.1, highest.1)
         });
         // Report it only once.
-        *highest = ballot;
-        let lost = self.voters.get(&node).and_then(|voter| voter.lost(ballot.0));
+        *highest = stored;
+        let lost = self.voters.get(&node).and_then(|voter| voter.check_vote_persisted(stored.0));
         fallen.into_iter().chain(lost).collect()
     }
 }
 
-impl Voter {
-    fn ask(&mut self, from: NodeId, vote: Option<&pb::RaftVote>) -> Option<String> {
-        let candidate = vote.and_then(pair)?;
+impl VoterState {
+    fn record_request(&mut self, from: NodeId, vote: Option<&pb::RaftVote>) -> Option<String> {
+        let candidate = vote.and_then(leader_id)?;
         if candidate.1 != from.0 {
-            return Some(format!("it asks for votes for {}", named(candidate)));
+            return Some(format!("it asks for votes for {}", format_leader(candidate)));
         }
         // Keep the first request of a candidate: a reply may belong to that one.
-        if self.asked.iter().all(|question| question.candidate != candidate) {
-            self.asked.push(Question { candidate, floor: self.granted });
+        if self.requests.iter().all(|question| question.candidate != candidate) {
+            self.requests.push(VoteRequestSeen { candidate, floor: self.granted });
         }
-        if self.asked.len() > QUESTIONS_MAX {
-            self.asked.remove(0);
+        if self.requests.len() > VOTE_REQUESTS_MAX {
+            self.requests.remove(0);
         }
         None
     }
 
     /// Records a granted vote. Returns the lowest vote that it may be, or None if it answers no known request.
-    fn grant(&mut self, vote: Leader) -> Option<Leader> {
-        let question = self.asked.iter().find(|question| question.candidate == vote)?;
+    fn record_grant(&mut self, vote: LeaderId) -> Option<LeaderId> {
+        let question = self.requests.iter().find(|question| question.candidate == vote)?;
         let floor = question.floor;
         self.granted = self.granted.max(vote);
         Some(floor)
     }
 
     /// Checks that the vote on the node's disk is not lower than the highest one that it granted.
-    fn lost(&self, vote: Leader) -> Option<String> {
-        (vote < self.granted)
-            .then(|| format!("its disk has the vote for {}, but it had voted for {}", named(vote), named(self.granted)))
+    fn check_vote_persisted(&self, vote: LeaderId) -> Option<String> {
+        (vote < self.granted).then(|| {
+            format!(
+                "its disk has the vote for {}, but it had voted for {}",
+                format_leader(vote),
+                format_leader(self.granted)
+            )
+        })
     }
 }
 
 /// Checks that a leader's message carries the sender's own, committed vote.
-fn leads(from: NodeId, vote: Option<&pb::RaftVote>) -> Option<String> {
-    let leader = vote.and_then(pair)?;
+fn check_leader_vote(from: NodeId, vote: Option<&pb::RaftVote>) -> Option<String> {
+    let leader = vote.and_then(leader_id)?;
     let good = leader.1 == from.0 && vote.is_some_and(|vote| vote.committed);
-    (!good).then(|| format!("it leads as {}", named(leader)))
+    (!good).then(|| format!("it leads as {}", format_leader(leader)))
 }
 
 /// The digests of the entries in `from..=applied` on the disk, after the last gap. Entries before a gap may be left
@@ -314,7 +335,7 @@ fn applied_entries(disk: &SimDisk, from: u64, applied: u64) -> Vec<(u64, Digest)
     if from > applied {
         return Vec::new();
     }
-    let pairs = stored(disk, Space::Log, &from.to_be_bytes(), &(applied + 1).to_be_bytes(), READ_ENTRIES_MAX);
+    let pairs = scan_disk(disk, Space::Log, &from.to_be_bytes(), &(applied + 1).to_be_bytes(), READ_ENTRIES_MAX);
     let index = |key: &Bytes| key[..].try_into().ok().map(u64::from_be_bytes);
     let entries: Vec<_> = pairs.iter().filter_map(|(key, value)| Some((index(key)?, digest(value)))).collect();
     let mut whole: Vec<_> = (0..=applied)
@@ -329,54 +350,54 @@ fn applied_entries(disk: &SimDisk, from: u64, applied: u64) -> Vec<(u64, Digest)
 /// Checks the order of the entries on a disk from `from` on: leader ids never decrease, and each entry is stored under
 /// its own index. Ignores purged entries, and those before a gap, which may be left over from a log that a snapshot has
 /// replaced.
-fn disorder(disk: &SimDisk, from: u64) -> Option<String> {
-    let purged = disk.pair(Space::Raft, b"purged").and_then(|id| pb::RaftLogId::decode(id).ok());
+fn check_log_order(disk: &SimDisk, from: u64) -> Option<String> {
+    let purged = disk.read_raw(Space::Raft, b"purged").and_then(|id| pb::RaftLogId::decode(id).ok());
     let from = from.max(purged.map_or(0, |id| id.index + 1));
-    let pairs = stored(disk, Space::Log, &from.to_be_bytes(), &u64::MAX.to_be_bytes(), READ_ENTRIES_MAX);
-    let (mut before, mut wrong) = (None, None);
-    for (at, (index, leader)) in pairs.into_iter().filter_map(placed) {
+    let pairs = scan_disk(disk, Space::Log, &from.to_be_bytes(), &u64::MAX.to_be_bytes(), READ_ENTRIES_MAX);
+    let (mut before, mut problems) = (None, None);
+    for (at, (index, leader)) in pairs.into_iter().filter_map(decode_stored_entry) {
         if at != index {
             return Some(format!("entry {index} is stored at index {at} in its log"));
         }
         match before {
             Some((last, other)) if last + 1 == index && other > leader => {
-                let (is, was) = (named(leader), named(other));
-                wrong = Some(format!("entry {index} is of {is}, but the one before it is of {was}"));
+                let (is, was) = (format_leader(leader), format_leader(other));
+                problems = Some(format!("entry {index} is of {is}, but the one before it is of {was}"));
             }
             Some((last, _)) if last + 1 == index => {}
-            Some(_) | None => wrong = None,
+            Some(_) | None => problems = None,
         }
         before = Some((index, leader));
     }
-    wrong
+    problems
 }
 
 /// The index under which an entry is stored, and the index and leader in its log id.
-fn placed((key, value): (Bytes, Bytes)) -> Option<(u64, (u64, Leader))> {
+fn decode_stored_entry((key, value): (Bytes, Bytes)) -> Option<(u64, (u64, LeaderId))> {
     let entry = pb::RaftEntry::decode(value).ok()?;
-    Some((u64::from_be_bytes(key[..].try_into().ok()?), entry.log_id.as_ref().and_then(position)?))
+    Some((u64::from_be_bytes(key[..].try_into().ok()?), entry.log_id.as_ref().and_then(index_and_leader)?))
 }
 
 /// The vote on a disk, or the default vote if there is none. None if it is corrupt, which other checks report.
-fn ballot(disk: &SimDisk) -> Option<Ballot> {
-    let Some(stored) = disk.pair(Space::Raft, b"vote") else { return Some(Ballot::default()) };
+fn read_stored_vote(disk: &SimDisk) -> Option<StoredVote> {
+    let Some(stored) = disk.read_raw(Space::Raft, b"vote") else { return Some(StoredVote::default()) };
     let vote = pb::RaftVote::decode(stored).ok()?;
-    Some((pair(&vote)?, vote.committed))
+    Some((leader_id(&vote)?, vote.committed))
 }
 
-fn stored(disk: &SimDisk, space: Space, from: &[u8], to: &[u8], limit: usize) -> Vec<(Bytes, Bytes)> {
-    disk.scan_now(space, from, Some(to), limit)
+fn scan_disk(disk: &SimDisk, space: Space, from: &[u8], to: &[u8], limit: usize) -> Vec<(Bytes, Bytes)> {
+    disk.scan_raw(space, from, Some(to), limit)
 }
 
-fn pair(vote: &pb::RaftVote) -> Option<Leader> {
+fn leader_id(vote: &pb::RaftVote) -> Option<LeaderId> {
     vote.leader.as_ref().map(|leader| (leader.term, leader.node))
 }
 
-fn position(id: &pb::RaftLogId) -> Option<(u64, Leader)> {
+fn index_and_leader(id: &pb::RaftLogId) -> Option<(u64, LeaderId)> {
     id.leader.as_ref().map(|leader| (id.index, (leader.term, leader.node)))
 }
 
-fn named((term, node): Leader) -> String {
+fn format_leader((term, node): LeaderId) -> String {
     format!("node {node} in term {term}")
 }
 
@@ -384,7 +405,7 @@ fn digest(bytes: &[u8]) -> Digest {
     crypto::sha256(&[bytes])
 }
 
-fn trim<K: Ord, V>(entries: &mut BTreeMap<K, V>) {
+fn evict_oldest<K: Ord, V>(entries: &mut BTreeMap<K, V>) {
     while entries.len() > ENTRIES_MAX {
         entries.pop_first();
     }

@@ -5,9 +5,9 @@
 //! sealed directly may not. If HSMs or peers open nodes, a restart does not seal a node, but a node that an operator
 //! sealed stays sealed across it.
 
-use super::revocation::{FRESH_FOR, SLACK, by_any_clock};
-use super::{Board, Invariant, TrueShare};
-use crate::history::Moment;
+use super::revocation::{FRESH_FOR, SLACK, with_clock_drift};
+use super::{GenuineShare, Invariant, Violations};
+use crate::history::Timestamp;
 use claviger_core::name::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,29 +15,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Tracks which nodes must be sealed.
-pub struct Sealed {
-    board: Arc<Board>,
+pub struct SealChecker {
+    violations: Arc<Violations>,
     /// Since when each node must be sealed, and how it was sealed.
-    closed: Mutex<BTreeMap<NodeId, (Moment, Heard)>>,
+    sealed_since: Mutex<BTreeMap<NodeId, (Timestamp, SealCause)>>,
     /// The last time at which a share that may have completed a ceremony was sent, answered or abandoned.
-    opening: Mutex<Option<Duration>>,
+    last_opening_share: Mutex<Option<Duration>>,
     /// The number of such shares in flight. A share that was sent before a sealing may arrive after it.
-    coming: Mutex<usize>,
+    shares_in_flight: Mutex<usize>,
     /// The last observed incarnation of each node.
-    lives: Mutex<BTreeMap<NodeId, u64>>,
+    incarnations: Mutex<BTreeMap<NodeId, u64>>,
     /// The genuine shares that were offered to any ceremony, and when.
-    brought: Mutex<Vec<(TrueShare, Moment)>>,
+    offered: Mutex<Vec<(GenuineShare, Timestamp)>>,
     /// When the last acknowledged seal-all was requested. Earlier shares no longer count.
-    floor: Mutex<Option<Moment>>,
+    last_seal_all: Mutex<Option<Timestamp>>,
     /// True if a node may be opened after a start without custodians: by its HSM, or by peers.
     unattended: bool,
 }
 
 /// How a node came to be sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Heard {
+enum SealCause {
     /// It restarted, or was sealed directly.
-    Itself,
+    Direct,
     /// Its region was sealed, and the node may not know that yet.
     Region,
 }
@@ -45,95 +45,103 @@ enum Heard {
 /// For this long after the last share, the root key may still be in flight to a node that has restarted meanwhile.
 const HAND_OVER_MAX: Duration = Duration::from_secs(60);
 
-impl Sealed {
+impl SealChecker {
     /// A checker that knows no sealed node yet. `unattended`: HSMs or peers may open nodes, besides shares.
-    pub fn new(board: Arc<Board>, unattended: bool) -> Self {
-        Sealed {
-            board,
-            closed: Mutex::default(),
-            opening: Mutex::default(),
-            coming: Mutex::default(),
-            lives: Mutex::default(),
-            brought: Mutex::default(),
-            floor: Mutex::default(),
+    pub fn new(violations: Arc<Violations>, unattended: bool) -> Self {
+        SealChecker {
+            violations,
+            sealed_since: Mutex::default(),
+            last_opening_share: Mutex::default(),
+            shares_in_flight: Mutex::default(),
+            incarnations: Mutex::default(),
+            offered: Mutex::default(),
+            last_seal_all: Mutex::default(),
             unattended,
         }
     }
 
     /// Records a node's incarnation. A new incarnation must be sealed, unless the root key may be in flight to it.
-    pub fn lives(&self, node: NodeId, life: u64, since: Moment) {
-        if self.lives.lock().insert(node, life) == Some(life) {
+    pub fn observe_incarnation(&self, node: NodeId, incarnation: u64, since: Timestamp) {
+        if self.incarnations.lock().insert(node, incarnation) == Some(incarnation) {
             return;
         }
-        let quiet = self.opening.lock().is_none_or(|last| last + HAND_OVER_MAX < since.at);
+        let quiet = self.last_opening_share.lock().is_none_or(|last| last + HAND_OVER_MAX < since.at);
         if quiet && !self.unattended {
-            self.closed(&[node], since, since);
+            self.on_sealed(&[node], since, since);
         }
     }
 
     /// Records that these nodes were sealed: requested at `began`, acknowledged at `since`. Ignored if shares arrived
     /// in between, because they may have opened the nodes again.
-    pub fn closed(&self, nodes: &[NodeId], began: Moment, since: Moment) {
-        self.close(nodes, began, (since, Heard::Itself));
+    pub fn on_sealed(&self, nodes: &[NodeId], began: Timestamp, since: Timestamp) {
+        self.mark_sealed(nodes, began, (since, SealCause::Direct));
     }
 
-    fn close(&self, nodes: &[NodeId], began: Moment, how: (Moment, Heard)) {
-        if *self.coming.lock() > 0 || self.opening.lock().is_some_and(|last| last >= began.at) {
+    fn mark_sealed(&self, nodes: &[NodeId], began: Timestamp, how: (Timestamp, SealCause)) {
+        if *self.shares_in_flight.lock() > 0 || self.last_opening_share.lock().is_some_and(|last| last >= began.at) {
             return;
         }
-        let mut closed = self.closed.lock();
+        let mut sealed_since = self.sealed_since.lock();
         for node in nodes {
             match how.1 {
-                Heard::Itself => _ = closed.insert(*node, how),
+                SealCause::Direct => _ = sealed_since.insert(*node, how),
                 // A node that is already sealed keeps its earlier entry.
-                Heard::Region => _ = closed.entry(*node).or_insert(how),
+                SealCause::Region => _ = sealed_since.entry(*node).or_insert(how),
             }
         }
     }
 
     /// Records a seal-all of the region: requested at `began`, acknowledged at `since`.
-    pub fn closed_all(&self, nodes: &[NodeId], began: Moment, since: Moment) {
-        *self.floor.lock() = Some(began);
-        self.close(nodes, began, (since, Heard::Region));
+    pub fn on_seal_all(&self, nodes: &[NodeId], began: Timestamp, since: Timestamp) {
+        *self.last_seal_all.lock() = Some(began);
+        self.mark_sealed(nodes, began, (since, SealCause::Region));
     }
 
     /// Records that a genuine share is sent. `last`: it may complete its ceremony. Returns true if it may open the
     /// nodes, because enough shares were offered since the last seal-all. The share then counts as in flight until
     /// `on_share_answered`.
-    pub fn brings(&self, share: TrueShare, now: Moment, last: bool) -> bool {
-        let mut brought = self.brought.lock();
-        brought.push((share, now));
-        let floor = *self.floor.lock();
-        let counts = |of: &TrueShare, at: Moment| of.sharing == share.sharing && floor.is_none_or(|floor| at > floor);
-        let fresh: BTreeSet<u8> = brought.iter().filter(|(of, at)| counts(of, *at)).map(|(of, _)| of.index).collect();
+    pub fn on_share_sent(&self, share: GenuineShare, now: Timestamp, last: bool) -> bool {
+        let mut offered = self.offered.lock();
+        offered.push((share, now));
+        let last_seal_all = *self.last_seal_all.lock();
+        let counts = |of: &GenuineShare, at: Timestamp| {
+            of.share_set == share.share_set && last_seal_all.is_none_or(|last_seal_all| at > last_seal_all)
+        };
+        let fresh: BTreeSet<u8> = offered.iter().filter(|(of, at)| counts(of, *at)).map(|(of, _)| of.index).collect();
         let opens = last && fresh.len() >= share.threshold;
         if opens {
-            *self.coming.lock() += 1;
-            *self.opening.lock() = Some(now.at);
-            self.closed.lock().clear();
+            *self.shares_in_flight.lock() += 1;
+            *self.last_opening_share.lock() = Some(now.at);
+            self.sealed_since.lock().clear();
         }
         opens
     }
 
     /// Records that a share which may open the nodes was answered or abandoned.
-    pub fn came(&self, now: Moment) {
-        *self.coming.lock() -= 1;
-        *self.opening.lock() = Some(now.at);
+    pub fn on_share_answered(&self, now: Timestamp) {
+        *self.shares_in_flight.lock() -= 1;
+        *self.last_opening_share.lock() = Some(now.at);
     }
 
     /// Checks a data plane request that a node served or refused, given when it arrived, when its response left, and
     /// how stale it may be.
-    pub fn asked(&self, node: NodeId, (received, handed): (Moment, Option<Moment>), stale: Duration, served: bool) {
-        let Some((since, heard)) = self.closed.lock().get(&node).copied() else { return };
-        let later = |moment: Moment, time: Duration| since.at + by_any_clock(time) + SLACK < moment.at;
-        let held = match heard {
+    pub fn check_request(
+        &self,
+        node: NodeId,
+        (received, responded): (Timestamp, Option<Timestamp>),
+        stale: Duration,
+        served: bool,
+    ) {
+        let Some((since, cause)) = self.sealed_since.lock().get(&node).copied() else { return };
+        let later = |moment: Timestamp, time: Duration| since.at + with_clock_drift(time) + SLACK < moment.at;
+        let must_refuse = match cause {
             // The node wiped its keys before it acknowledged the sealing.
-            Heard::Itself => since < received || handed.is_some_and(|handed| since < handed),
-            Heard::Region if stale.is_zero() => since < received || handed.is_some_and(|h| later(h, FRESH_FOR)),
-            Heard::Region => later(received, stale),
+            SealCause::Direct => since < received || responded.is_some_and(|responded| since < responded),
+            SealCause::Region if stale.is_zero() => since < received || responded.is_some_and(|h| later(h, FRESH_FOR)),
+            SealCause::Region => later(received, stale),
         };
-        if held {
-            self.board.expect(Invariant::Sealed, !served, || {
+        if must_refuse {
+            self.violations.check(Invariant::Sealed, !served, || {
                 format!(
                     "node {node} served a request received at {:?}, but is sealed since {:?}",
                     received.at, since.at
@@ -146,101 +154,101 @@ impl Sealed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::on_a_board;
+    use crate::invariants::with_violations;
 
-    fn moment(order: u64) -> Moment {
-        Moment { order, at: Duration::from_secs(order) }
+    fn timestamp(order: u64) -> Timestamp {
+        Timestamp { order, at: Duration::from_secs(order) }
     }
 
     #[test]
-    fn a_node_answers_again_only_after_shares_came() {
-        on_a_board(|board| {
-            let sealed = Sealed::new(board.clone(), false);
-            sealed.asked(NodeId(1), (moment(1), None), Duration::ZERO, true);
-            sealed.closed(&[NodeId(1)], moment(1), moment(2));
-            sealed.asked(NodeId(1), (moment(3), None), Duration::ZERO, false);
-            sealed.asked(NodeId(2), (moment(3), None), Duration::ZERO, true);
-            assert_eq!(board.broken(), []);
-            sealed.asked(NodeId(1), (moment(4), None), Duration::ZERO, true);
-            assert_eq!(board.broken().len(), 1);
-            sealed.brings(TrueShare::of_two(1), moment(5), false);
-            assert!(sealed.brings(TrueShare::of_two(2), moment(6), true));
-            sealed.came(moment(6));
-            sealed.asked(NodeId(1), (moment(7), None), Duration::ZERO, true);
-            sealed.closed(&[NodeId(1)], moment(5), moment(7));
-            sealed.lives(NodeId(1), 2, moment(8));
-            sealed.asked(NodeId(1), (moment(9), None), Duration::ZERO, true);
-            assert_eq!(board.broken().len(), 1);
-            sealed.lives(NodeId(1), 3, moment(100));
-            sealed.asked(NodeId(1), (moment(101), None), Duration::ZERO, true);
-            assert_eq!(board.broken().len(), 2);
+    fn sealed_node_may_serve_only_after_enough_shares() {
+        with_violations(|violations| {
+            let sealed = SealChecker::new(violations.clone(), false);
+            sealed.check_request(NodeId(1), (timestamp(1), None), Duration::ZERO, true);
+            sealed.on_sealed(&[NodeId(1)], timestamp(1), timestamp(2));
+            sealed.check_request(NodeId(1), (timestamp(3), None), Duration::ZERO, false);
+            sealed.check_request(NodeId(2), (timestamp(3), None), Duration::ZERO, true);
+            assert_eq!(violations.to_vec(), []);
+            sealed.check_request(NodeId(1), (timestamp(4), None), Duration::ZERO, true);
+            assert_eq!(violations.to_vec().len(), 1);
+            sealed.on_share_sent(GenuineShare::with_threshold_two(1), timestamp(5), false);
+            assert!(sealed.on_share_sent(GenuineShare::with_threshold_two(2), timestamp(6), true));
+            sealed.on_share_answered(timestamp(6));
+            sealed.check_request(NodeId(1), (timestamp(7), None), Duration::ZERO, true);
+            sealed.on_sealed(&[NodeId(1)], timestamp(5), timestamp(7));
+            sealed.observe_incarnation(NodeId(1), 2, timestamp(8));
+            sealed.check_request(NodeId(1), (timestamp(9), None), Duration::ZERO, true);
+            assert_eq!(violations.to_vec().len(), 1);
+            sealed.observe_incarnation(NodeId(1), 3, timestamp(100));
+            sealed.check_request(NodeId(1), (timestamp(101), None), Duration::ZERO, true);
+            assert_eq!(violations.to_vec().len(), 2);
         });
     }
 
     #[test]
-    fn a_start_seals_nobody_whom_an_hsm_opens_and_opens_nobody_whom_people_have_sealed() {
-        on_a_board(|board| {
-            let sealed = Sealed::new(board.clone(), true);
-            sealed.lives(NodeId(1), 1, moment(1));
-            sealed.lives(NodeId(1), 2, moment(100));
-            sealed.asked(NodeId(1), (moment(101), None), Duration::ZERO, true);
-            assert_eq!(board.broken(), []);
-            sealed.closed(&[NodeId(1)], moment(102), moment(103));
-            sealed.lives(NodeId(1), 3, moment(200));
-            sealed.asked(NodeId(1), (moment(201), None), Duration::ZERO, true);
-            assert_eq!(board.broken().len(), 1);
+    fn with_auto_unseal_a_restart_neither_seals_nor_undoes_a_seal() {
+        with_violations(|violations| {
+            let sealed = SealChecker::new(violations.clone(), true);
+            sealed.observe_incarnation(NodeId(1), 1, timestamp(1));
+            sealed.observe_incarnation(NodeId(1), 2, timestamp(100));
+            sealed.check_request(NodeId(1), (timestamp(101), None), Duration::ZERO, true);
+            assert_eq!(violations.to_vec(), []);
+            sealed.on_sealed(&[NodeId(1)], timestamp(102), timestamp(103));
+            sealed.observe_incarnation(NodeId(1), 3, timestamp(200));
+            sealed.check_request(NodeId(1), (timestamp(201), None), Duration::ZERO, true);
+            assert_eq!(violations.to_vec().len(), 1);
         });
     }
 
     #[test]
-    fn a_stale_answer_may_come_from_a_node_that_has_not_heard_of_the_sealing() {
-        on_a_board(|board| {
-            let (sealed, stale) = (Sealed::new(board.clone(), false), Duration::from_secs(3));
-            sealed.closed_all(&[NodeId(1), NodeId(2)], moment(2), moment(3));
-            sealed.asked(NodeId(1), (moment(5), None), stale, true);
-            assert_eq!(board.broken(), []);
-            sealed.asked(NodeId(1), (moment(5), None), Duration::ZERO, true);
-            assert_eq!(board.broken().len(), 1);
-            sealed.asked(NodeId(1), (moment(9), None), stale, true);
-            assert_eq!(board.broken().len(), 2);
-            sealed.closed(&[NodeId(2)], moment(10), moment(11));
-            sealed.asked(NodeId(2), (moment(12), None), stale, true);
-            assert_eq!(board.broken().len(), 3);
-            sealed.asked(NodeId(2), (moment(9), Some(moment(12))), stale, true);
-            assert_eq!(board.broken().len(), 4);
-            sealed.asked(NodeId(2), (moment(9), Some(moment(10))), stale, true);
-            assert_eq!(board.broken().len(), 4);
+    fn stale_read_may_be_served_shortly_after_seal_all() {
+        with_violations(|violations| {
+            let (sealed, stale) = (SealChecker::new(violations.clone(), false), Duration::from_secs(3));
+            sealed.on_seal_all(&[NodeId(1), NodeId(2)], timestamp(2), timestamp(3));
+            sealed.check_request(NodeId(1), (timestamp(5), None), stale, true);
+            assert_eq!(violations.to_vec(), []);
+            sealed.check_request(NodeId(1), (timestamp(5), None), Duration::ZERO, true);
+            assert_eq!(violations.to_vec().len(), 1);
+            sealed.check_request(NodeId(1), (timestamp(9), None), stale, true);
+            assert_eq!(violations.to_vec().len(), 2);
+            sealed.on_sealed(&[NodeId(2)], timestamp(10), timestamp(11));
+            sealed.check_request(NodeId(2), (timestamp(12), None), stale, true);
+            assert_eq!(violations.to_vec().len(), 3);
+            sealed.check_request(NodeId(2), (timestamp(9), Some(timestamp(12))), stale, true);
+            assert_eq!(violations.to_vec().len(), 4);
+            sealed.check_request(NodeId(2), (timestamp(9), Some(timestamp(10))), stale, true);
+            assert_eq!(violations.to_vec().len(), 4);
         });
     }
 
     #[test]
     fn shares_from_before_a_seal_all_open_nothing() {
-        on_a_board(|board| {
-            let sealed = Sealed::new(board.clone(), false);
-            sealed.brings(TrueShare::of_two(1), moment(1), false);
-            sealed.closed_all(&[NodeId(1)], moment(2), moment(3));
-            assert!(!sealed.brings(TrueShare::of_two(2), moment(4), true));
-            sealed.asked(NodeId(1), (moment(5), None), Duration::ZERO, true);
-            assert_eq!(board.broken().len(), 1);
-            assert!(sealed.brings(TrueShare::of_two(1), moment(6), true));
-            sealed.asked(NodeId(1), (moment(7), None), Duration::ZERO, true);
-            assert_eq!(board.broken().len(), 1);
+        with_violations(|violations| {
+            let sealed = SealChecker::new(violations.clone(), false);
+            sealed.on_share_sent(GenuineShare::with_threshold_two(1), timestamp(1), false);
+            sealed.on_seal_all(&[NodeId(1)], timestamp(2), timestamp(3));
+            assert!(!sealed.on_share_sent(GenuineShare::with_threshold_two(2), timestamp(4), true));
+            sealed.check_request(NodeId(1), (timestamp(5), None), Duration::ZERO, true);
+            assert_eq!(violations.to_vec().len(), 1);
+            assert!(sealed.on_share_sent(GenuineShare::with_threshold_two(1), timestamp(6), true));
+            sealed.check_request(NodeId(1), (timestamp(7), None), Duration::ZERO, true);
+            assert_eq!(violations.to_vec().len(), 1);
         });
     }
 
     #[test]
-    fn a_share_that_left_before_a_sealing_may_come_after_it() {
-        on_a_board(|board| {
-            let sealed = Sealed::new(board.clone(), false);
-            sealed.brings(TrueShare::of_two(1), moment(1), false);
-            assert!(sealed.brings(TrueShare::of_two(2), moment(2), true));
-            sealed.closed(&[NodeId(1)], moment(5), moment(6));
-            sealed.asked(NodeId(1), (moment(8), None), Duration::ZERO, true);
-            assert_eq!(board.broken(), []);
-            sealed.came(moment(9));
-            sealed.closed(&[NodeId(1)], moment(10), moment(11));
-            sealed.asked(NodeId(1), (moment(12), None), Duration::ZERO, true);
-            assert_eq!(board.broken().len(), 1);
+    fn share_in_flight_during_a_seal_may_open_the_node() {
+        with_violations(|violations| {
+            let sealed = SealChecker::new(violations.clone(), false);
+            sealed.on_share_sent(GenuineShare::with_threshold_two(1), timestamp(1), false);
+            assert!(sealed.on_share_sent(GenuineShare::with_threshold_two(2), timestamp(2), true));
+            sealed.on_sealed(&[NodeId(1)], timestamp(5), timestamp(6));
+            sealed.check_request(NodeId(1), (timestamp(8), None), Duration::ZERO, true);
+            assert_eq!(violations.to_vec(), []);
+            sealed.on_share_answered(timestamp(9));
+            sealed.on_sealed(&[NodeId(1)], timestamp(10), timestamp(11));
+            sealed.check_request(NodeId(1), (timestamp(12), None), Duration::ZERO, true);
+            assert_eq!(violations.to_vec().len(), 1);
         });
     }
 }

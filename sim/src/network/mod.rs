@@ -2,11 +2,11 @@
 //! lost, duplicated, reordered or blocked by a partition. A request still arrives after its sender has timed out or
 //! crashed, and a response can be lost although its request arrived.
 
-mod badge;
-mod wires;
+mod certificate;
+mod packet_simulator;
 
-pub use badge::Badge;
-pub use wires::Weather;
+pub use certificate::EndpointCertificate;
+pub use packet_simulator::NetworkFaultOptions;
 
 use crate::trace::Trace;
 use bytes::Bytes;
@@ -14,165 +14,185 @@ use claviger_core::crypto;
 use claviger_core::name::NodeId;
 use claviger_env::disk::BoxFuture;
 use claviger_env::network::{
-    Answer, CallFailed, FRAME_BYTES_MAX, Frame, FrameKind, Network, PeerCertificate, SharedListener,
+    FRAME_BYTES_MAX, Frame, FrameKind, Network, PeerCallFailed, PeerCertificate, PeerResponse, SharedListener,
 };
-use claviger_env::runtime::{self, Context};
+use claviger_env::runtime::{self, NodeContext};
+use packet_simulator::PacketSimulator;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use wires::Wires;
 
 /// Observes all traffic between nodes.
-pub trait Tap: Send + Sync {
+pub trait NetworkTap: Send + Sync {
     /// A frame that left `from` at `sent` has reached `to`. The sender may have restarted since. This is called for
     /// each copy of a duplicated frame, and never for a lost one.
-    fn request(&self, from: PeerCertificate, to: NodeId, sent: Instant, frame: &Frame);
+    fn on_request(&self, from: PeerCertificate, to: NodeId, sent: Instant, frame: &Frame);
 
     /// Node `from` has responded to `request` of node `to`. The response may still be lost.
-    fn answer(&self, from: NodeId, to: NodeId, question: &Frame, answer: &Result<Bytes, String>);
+    fn on_response(&self, from: NodeId, to: NodeId, request: &Frame, answer: &Result<Bytes, String>);
 }
 
 /// The network: its links, and the nodes that listen on it.
-pub struct Hub {
+pub struct SimNetwork {
     trace: Arc<Trace>,
-    wires: Wires,
-    stations: Mutex<BTreeMap<String, Station>>,
-    taps: Mutex<Vec<Arc<dyn Tap>>>,
+    packets: PacketSimulator,
+    listeners: Mutex<BTreeMap<String, BoundListener>>,
+    taps: Mutex<Vec<Arc<dyn NetworkTap>>>,
 }
 
 #[derive(Clone)]
-struct Station {
-    badge: Badge,
+struct BoundListener {
+    certificate: EndpointCertificate,
     listener: SharedListener,
-    context: Arc<Context>,
+    context: Arc<NodeContext>,
 }
 
 /// A frame in flight.
 #[derive(Clone)]
-struct Flight {
-    hub: Arc<Hub>,
+struct InFlightFrame {
+    network: Arc<SimNetwork>,
     from: PeerCertificate,
-    station: Station,
-    there: PeerCertificate,
-    outside: bool,
+    target: BoundListener,
+    to: PeerCertificate,
+    is_external: bool,
     sent: Instant,
     frame: Frame,
 }
 
-impl Hub {
+impl SimNetwork {
     /// An empty network, seeded from the trace's generator.
-    pub fn new(trace: Arc<Trace>, weather: Weather) -> Arc<Hub> {
-        let seed = trace.roll(0..u64::MAX);
-        Hub::seeded(trace, seed, weather)
+    pub fn new(trace: Arc<Trace>, fault_options: NetworkFaultOptions) -> Arc<SimNetwork> {
+        let seed = trace.random_in_range(0..u64::MAX);
+        SimNetwork::with_seed(trace, seed, fault_options)
     }
 
     /// An empty network with the given seed.
-    pub fn seeded(trace: Arc<Trace>, seed: u64, weather: Weather) -> Arc<Hub> {
-        let wires = Wires::new(seed, weather);
-        Arc::new(Hub { trace, wires, stations: Mutex::default(), taps: Mutex::default() })
+    pub fn with_seed(trace: Arc<Trace>, seed: u64, fault_options: NetworkFaultOptions) -> Arc<SimNetwork> {
+        let packets = PacketSimulator::new(seed, fault_options);
+        Arc::new(SimNetwork { trace, packets, listeners: Mutex::default(), taps: Mutex::default() })
     }
 
     /// Binds a node to an address. `certificate` is a leaf certificate in DER, or its parsed contents.
-    pub fn listen(&self, address: &str, badge: impl Into<Badge>, listener: SharedListener, at: Arc<Context>) {
-        let station = Station { badge: badge.into(), listener, context: at };
-        self.stations.lock().insert(address.to_owned(), station);
+    pub fn listen(
+        &self,
+        address: &str,
+        certificate: impl Into<EndpointCertificate>,
+        listener: SharedListener,
+        context: Arc<NodeContext>,
+    ) {
+        let target = BoundListener { certificate: certificate.into(), listener, context };
+        self.listeners.lock().insert(address.to_owned(), target);
     }
 
     /// Removes the listener at an address.
-    pub fn leave(&self, address: &str) {
-        self.stations.lock().remove(address);
+    pub fn unbind(&self, address: &str) {
+        self.listeners.lock().remove(address);
     }
 
     /// Shows all further traffic to `tap`.
-    pub fn tap(&self, tap: Arc<dyn Tap>) {
+    pub fn tap(&self, tap: Arc<dyn NetworkTap>) {
         self.taps.lock().push(tap);
     }
 
     /// Sets latency, loss and duplication for all links.
-    pub fn weather(&self, weather: Weather) {
-        self.wires.weather(weather);
+    pub fn set_fault_options(&self, fault_options: NetworkFaultOptions) {
+        self.packets.set_fault_options(fault_options);
     }
 
     /// Cuts the link from `from` to `to`, in that direction only.
-    pub fn cut(&self, from: NodeId, to: NodeId) {
-        self.wires.cut(from, to);
+    pub fn cut_link(&self, from: NodeId, to: NodeId) {
+        self.packets.cut_link(from, to);
     }
 
     /// Restores all cut links.
-    pub fn mend(&self) {
-        self.wires.mend();
+    pub fn heal_partitions(&self) {
+        self.packets.heal_partitions();
     }
 
     /// Drops all Raft frames from and to a node. Other frames still pass.
-    pub fn mute(&self, node: NodeId) {
-        self.wires.mute(node);
+    pub fn block_raft(&self, node: NodeId) {
+        self.packets.block_raft(node);
     }
 
     /// Delivers the Raft frames of these nodes again.
-    pub fn unmute(&self, nodes: &[NodeId]) {
-        self.wires.unmute(nodes);
+    pub fn unblock_raft(&self, nodes: &[NodeId]) {
+        self.packets.unblock_raft(nodes);
     }
 
     /// Limits the bandwidth of each link, independently of the fault options. 0 means unlimited.
-    pub fn narrow(&self, bytes_per_ms: u64) {
-        self.wires.narrow(bytes_per_ms);
+    pub fn set_bandwidth(&self, bytes_per_ms: u64) {
+        self.packets.set_bandwidth(bytes_per_ms);
     }
 
     /// Puts `remote` into another region: frames between the regions take `us` microseconds longer each way,
     /// independently of the fault options.
-    pub fn part(&self, far: BTreeSet<NodeId>, us: u64) {
-        self.wires.part(far, us);
+    pub fn set_remote_region(&self, remote: BTreeSet<NodeId>, us: u64) {
+        self.packets.set_remote_region(remote, us);
     }
 
     /// Adds `us` microseconds of latency to the link from `from` to `to`.
-    pub fn slow(&self, from: NodeId, to: NodeId, us: u64) {
-        self.wires.slow(from, to, us);
+    pub fn slow_link(&self, from: NodeId, to: NodeId, us: u64) {
+        self.packets.slow_link(from, to, us);
     }
 
     /// Removes the added latency from all slow links.
-    pub fn mend_slow(&self) {
-        self.wires.mend_slow();
+    pub fn heal_slow_links(&self) {
+        self.packets.heal_slow_links();
     }
 
     /// From now on, one snapshot chunk in `once_in` is lost and cuts its link for `ms` milliseconds. 0 turns this off.
-    pub fn cut_snapshots(&self, ms: u64, once_in: u64) {
-        self.wires.cut_snapshots(ms, once_in);
+    pub fn set_snapshot_cuts(&self, ms: u64, once_in: u64) {
+        self.packets.set_snapshot_cuts(ms, once_in);
     }
 
     /// Completes once `pieces` more snapshot chunks have been sent to node `to`. `pieces` must be at least 1.
-    pub fn snapshot_to(&self, to: NodeId, pieces: u64) -> tokio::sync::oneshot::Receiver<()> {
-        self.wires.snapshot_to(to, pieces)
+    pub fn wait_for_snapshot_chunks(&self, to: NodeId, pieces: u64) -> tokio::sync::oneshot::Receiver<()> {
+        self.packets.wait_for_snapshot_chunks(to, pieces)
     }
 
     /// The number of frames and responses that were delivered, and the number that were lost.
-    pub fn counts(&self) -> (u64, u64) {
-        self.wires.counts()
+    pub fn delivered_and_lost(&self) -> (u64, u64) {
+        self.packets.delivered_and_lost()
     }
 
     /// The number of snapshot transfers that were cut, and the number of frames that were duplicated.
-    pub fn rare_counts(&self) -> (u64, u64) {
-        self.wires.rare_counts()
+    pub fn cut_and_duplicated(&self) -> (u64, u64) {
+        self.packets.cut_and_duplicated()
     }
 
     /// Sends a request to an address. Never completes if the request or its response is lost.
-    async fn carry(self: Arc<Self>, from: Badge, outside: bool, to: &str, frame: Frame) -> Result<Answer, CallFailed> {
-        let Some(station) = self.stations.lock().get(to).cloned() else {
-            runtime::sleep(self.wires.no_connection()).await;
-            return Err(CallFailed::Unreachable);
+    async fn send_request(
+        self: Arc<Self>,
+        from: EndpointCertificate,
+        is_external: bool,
+        to: &str,
+        frame: Frame,
+    ) -> Result<PeerResponse, PeerCallFailed> {
+        let Some(target) = self.listeners.lock().get(to).cloned() else {
+            runtime::sleep(self.packets.connect_failure_delay()).await;
+            return Err(PeerCallFailed::Unreachable);
         };
-        let ends = from.as_seen_by(&station.badge).zip(station.badge.as_seen_by(&from));
-        let Some((here, there)) = ends else {
-            runtime::sleep(self.wires.no_connection()).await;
-            return Err(CallFailed::Unreachable);
+        let certificates = from.as_seen_by(&target.certificate).zip(target.certificate.as_seen_by(&from));
+        let Some((sender, receiver)) = certificates else {
+            runtime::sleep(self.packets.connect_failure_delay()).await;
+            return Err(PeerCallFailed::Unreachable);
         };
         let (tx, rx) = oneshot::channel();
-        let flight = Flight { hub: self, from: here, station, there, outside, sent: Instant::now(), frame };
+        let in_flight = InFlightFrame {
+            network: self,
+            from: sender,
+            target,
+            to: receiver,
+            is_external,
+            sent: Instant::now(),
+            frame,
+        };
         // A separate task, so that the frame arrives even if the sender crashes.
         tokio::spawn(async move {
-            if let Some(answer) = flight.go().await {
+            if let Some(answer) = in_flight.round_trip().await {
                 // The send fails if the caller has timed out.
                 let _ = tx.send(answer);
             }
@@ -183,50 +203,50 @@ impl Hub {
         }
     }
 
-    fn note(&self, at: NodeId, from: NodeId, frame: &Frame) {
+    fn trace_delivery(&self, at: NodeId, from: NodeId, frame: &Frame) {
         let digest = crypto::sha256(&[&frame.body]);
         let digest = u32::from_be_bytes([digest.0[0], digest.0[1], digest.0[2], digest.0[3]]);
-        self.trace.note(at.0, &format!("receives from n{from} {:?} {} {digest:08x}", frame.kind, frame.body.len()));
+        self.trace.log(at.0, &format!("receives from n{from} {:?} {} {digest:08x}", frame.kind, frame.body.len()));
     }
 
-    fn tell(&self, what: impl Fn(&dyn Tap)) {
+    fn notify_taps(&self, notify: impl Fn(&dyn NetworkTap)) {
         let taps = self.taps.lock().clone();
-        taps.iter().for_each(|tap| what(&**tap));
+        taps.iter().for_each(|tap| notify(&**tap));
     }
 }
 
-impl Flight {
+impl InFlightFrame {
     /// Delivers the request and carries the response back. Returns `None` if either is lost.
-    async fn go(self) -> Option<Result<Answer, CallFailed>> {
-        let (here, there) = (self.from.claims, self.there.claims);
-        if !self.outside {
-            self.hub.wires.meet(here, there, &self.frame);
-            if self.hub.wires.is_mute(here, there, &self.frame) {
+    async fn round_trip(self) -> Option<Result<PeerResponse, PeerCallFailed>> {
+        let (from, to) = (self.from.claimed_id, self.to.claimed_id);
+        if !self.is_external {
+            self.network.packets.on_send(from, to, &self.frame);
+            if self.network.packets.drop_if_raft_blocked(from, to, &self.frame) {
                 return None;
             }
         }
-        if !self.hop(here, there, self.frame.body.len()).await {
+        if !self.transmit(from, to, self.frame.body.len()).await {
             return None;
         }
-        if self.may_come_twice()
-            && let Some(later) = self.hub.wires.doubled(&self.frame)
+        if self.can_be_duplicated()
+            && let Some(delay) = self.network.packets.maybe_duplicate(&self.frame)
         {
-            tokio::spawn(self.clone().again(later));
+            tokio::spawn(self.clone().deliver_duplicate(delay));
         }
-        let heard = self.handle().await;
-        let length = heard.as_ref().and_then(|heard| heard.as_ref().ok()).map_or(0, Bytes::len);
-        if !self.hop(there, here, length).await {
+        let response = self.deliver().await;
+        let length = response.as_ref().and_then(|response| response.as_ref().ok()).map_or(0, Bytes::len);
+        if !self.transmit(to, from, length).await {
             return None;
         }
-        Some(match heard {
-            Some(Ok(body)) => Ok(Answer { from: self.there, body }),
-            Some(Err(why)) => Err(CallFailed::Refused(why)),
-            None => Err(CallFailed::Unreachable),
+        Some(match response {
+            Some(Ok(body)) => Ok(PeerResponse { from: self.to, body }),
+            Some(Err(error)) => Err(PeerCallFailed::Refused(error)),
+            None => Err(PeerCallFailed::Unreachable),
         })
     }
 
     /// A connection never duplicates a frame. Duplicates come only from retries, and only the ledger retries.
-    fn may_come_twice(&self) -> bool {
+    fn can_be_duplicated(&self) -> bool {
         matches!(
             self.frame.kind,
             FrameKind::Raft | FrameKind::Propose | FrameKind::ReadIndex | FrameKind::Compare | FrameKind::RollbackCheck
@@ -234,65 +254,71 @@ impl Flight {
     }
 
     /// Delivers a duplicate after a delay, and discards its response.
-    async fn again(self, later: Duration) {
-        tokio::time::sleep(later).await;
-        self.handle().await;
+    async fn deliver_duplicate(self, delay: Duration) {
+        tokio::time::sleep(delay).await;
+        self.deliver().await;
     }
 
-    async fn hop(&self, from: NodeId, to: NodeId, bytes: usize) -> bool {
-        self.hub.wires.hop(from, to, self.outside, bytes).await
+    async fn transmit(&self, from: NodeId, to: NodeId, bytes: usize) -> bool {
+        self.network.packets.transmit(from, to, self.is_external, bytes).await
     }
 
     /// Runs the target's listener as a task of its node. Returns `None` if the node has crashed, or crashes before it
     /// responds.
-    async fn handle(&self) -> Option<Result<Bytes, String>> {
-        let Flight { hub, from, station, there, sent, frame, .. } = self;
-        if station.context.is_dead() {
+    async fn deliver(&self) -> Option<Result<Bytes, String>> {
+        let InFlightFrame { network, from, target, to, sent, frame, .. } = self;
+        if target.context.is_dead() {
             return None;
         }
-        hub.note(there.claims, from.claims, frame);
-        hub.tell(|tap| tap.request(*from, there.claims, *sent, frame));
-        let (listener, from, heard) = (station.listener.clone(), *from, frame.clone());
-        let answer = station.context.spawn(async move { listener.handle(from, heard).await }).await.ok()?;
-        hub.tell(|tap| tap.answer(there.claims, from.claims, frame, &answer));
+        network.trace_delivery(to.claimed_id, from.claimed_id, frame);
+        network.notify_taps(|tap| tap.on_request(*from, to.claimed_id, *sent, frame));
+        let (listener, from, request) = (target.listener.clone(), *from, frame.clone());
+        let answer = target.context.spawn(async move { listener.handle(from, request).await }).await.ok()?;
+        network.notify_taps(|tap| tap.on_response(to.claimed_id, from.claimed_id, frame, &answer));
         Some(answer)
     }
 }
 
 /// One node's access to the simulated network.
-pub struct Endpoint {
-    hub: Arc<Hub>,
-    badge: Badge,
-    outside: bool,
+pub struct SimEndpoint {
+    network: Arc<SimNetwork>,
+    certificate: EndpointCertificate,
+    is_external: bool,
 }
 
-impl Endpoint {
+impl SimEndpoint {
     /// A node's endpoint. `certificate` is a leaf certificate in DER, or its parsed contents.
-    pub fn new(hub: Arc<Hub>, badge: impl Into<Badge>) -> Endpoint {
-        Endpoint { hub, badge: badge.into(), outside: false }
+    pub fn new(network: Arc<SimNetwork>, certificate: impl Into<EndpointCertificate>) -> SimEndpoint {
+        SimEndpoint { network, certificate: certificate.into(), is_external: false }
     }
 
     /// An attacker's endpoint, possibly with a stolen certificate. It is not on the host of the node that the
     /// certificate names, so that node's cut and slow links do not affect it.
-    pub fn outside(hub: Arc<Hub>, badge: impl Into<Badge>) -> Endpoint {
-        Endpoint { outside: true, ..Endpoint::new(hub, badge) }
+    pub fn new_external(network: Arc<SimNetwork>, certificate: impl Into<EndpointCertificate>) -> SimEndpoint {
+        SimEndpoint { is_external: true, ..SimEndpoint::new(network, certificate) }
     }
 }
 
-impl Network for Endpoint {
-    fn call(&self, to: &str, frame: Frame, deadline: Duration) -> BoxFuture<'static, Result<Answer, CallFailed>> {
-        let (hub, badge, outside, to) = (self.hub.clone(), self.badge.clone(), self.outside, to.to_owned());
+impl Network for SimEndpoint {
+    fn call(
+        &self,
+        to: &str,
+        frame: Frame,
+        deadline: Duration,
+    ) -> BoxFuture<'static, Result<PeerResponse, PeerCallFailed>> {
+        let (network, certificate, is_external, to) =
+            (self.network.clone(), self.certificate.clone(), self.is_external, to.to_owned());
         Box::pin(async move {
             if frame.body.len() > FRAME_BYTES_MAX {
-                return Err(CallFailed::Refused("the frame is too long".into()));
+                return Err(PeerCallFailed::Refused("the frame is too long".into()));
             }
-            let call = runtime::timeout(deadline, hub.carry(badge, outside, &to, frame));
-            call.await.unwrap_or(Err(CallFailed::Late))
+            let call = runtime::timeout(deadline, network.send_request(certificate, is_external, &to, frame));
+            call.await.unwrap_or(Err(PeerCallFailed::TimedOut))
         })
     }
 }
 
 /// Creates a frame. For tests.
-pub fn frame(kind: FrameKind, body: Vec<u8>) -> Frame {
+pub fn new_frame(kind: FrameKind, body: Vec<u8>) -> Frame {
     Frame { kind, body: Bytes::from(body) }
 }

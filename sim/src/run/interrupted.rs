@@ -1,14 +1,14 @@
 //! Cuts the power in the middle of a change of keys, shares or slots, while clients work. Tests repeat this with a
 //! growing delay, to interrupt every step of the change.
 
-use super::Stage;
-use crate::clients::Client;
-use crate::hsm::{adds, removes, requires};
+use super::SimRunner;
+use crate::ceremonies::run_unseal_operator;
+use crate::clients::SimClient;
+use crate::hsm::{add_slot, remove_random_slot, set_unseal_requirement};
 use crate::invariants::Invariant;
-use crate::people::custody;
-use crate::resharing::deal;
-use crate::rotation::{another_barrier_term, another_root_key};
-use crate::scene::Scene;
+use crate::resharing::reshare;
+use crate::root_rotation::{rotate_barrier_key, rotate_root_key};
+use crate::simulation::Simulation;
 use claviger_core::name::NodeId;
 use std::future::pending;
 use std::sync::Arc;
@@ -16,171 +16,181 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// The event that is logged if the change had finished before the power cut.
-pub const TOO_LATE: &str = "power cut after the change has finished";
+pub const EVENT_CUT_AFTER_CHANGE: &str = "power cut after the change has finished";
 /// The event that is logged for each write while records are re-encrypted under a new barrier term.
-pub const A_STEP: &str = "a write during re-encryption";
+pub const EVENT_REENCRYPTION_WRITE: &str = "a write during re-encryption";
 /// How long clients work before the change starts.
-const AT_WORK: Duration = Duration::from_secs(5);
+const WARM_UP: Duration = Duration::from_secs(5);
 /// Most attempts to repeat the change after all nodes are unsealed again.
-const TRIES: usize = 20;
+const ATTEMPTS_MAX: usize = 20;
 /// How long re-encrypting all records under a new barrier term may take.
-const FOLLOW_MAX: Duration = Duration::from_secs(600);
+const REENCRYPTION_TIMEOUT: Duration = Duration::from_secs(600);
 /// The pause between two attempts. A new barrier term is refused until all records use the previous one.
-const BETWEEN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The node that receives the request for the change.
-const ASKED: NodeId = NodeId(1);
+const CALLED_NODE: NodeId = NodeId(1);
 
 /// The change to interrupt.
 #[derive(Clone, Copy, Debug)]
-pub enum Change {
+pub enum CustodyChange {
     /// Rotates the root key, which also starts a new barrier term.
     RootKey,
     /// Starts a new barrier term.
     BarrierTerm,
     /// Starts a new barrier term, and waits until all records are re-encrypted and the old term is dropped. No clients
     /// run.
-    Records,
+    Reencryption,
     /// Deals new shares, to the same custodians or to others.
     Shares,
     /// Adds an HSM slot, and removes one.
     Slots,
     /// Makes unsealing require both custodians and an HSM, and then either.
-    Both,
+    UnsealRequirement,
 }
 
-impl Change {
+impl CustodyChange {
     /// Makes attempt number `nth` of the change. Returns true if it is known to have completed.
-    async fn make(self, scene: Arc<Scene>, nth: usize) -> bool {
-        let dice = scene.dice(&format!("change {nth}"));
+    async fn attempt(self, sim: Arc<Simulation>, nth: usize) -> bool {
+        let prng = sim.prng(&format!("change {nth}"));
         match self {
-            Change::RootKey => another_root_key(&scene, ASKED, &dice).await,
-            Change::BarrierTerm => another_barrier_term(&scene, ASKED, &dice).await,
-            Change::Records => another_barrier_term(&scene, ASKED, &dice).await && all_follow(&scene).await,
-            Change::Shares => deal(&scene, &dice).await,
-            Change::Slots => adds(&scene, ASKED, &dice).await && removes(&scene, ASKED, &dice).await,
-            Change::Both => {
+            CustodyChange::RootKey => rotate_root_key(&sim, CALLED_NODE, &prng).await,
+            CustodyChange::BarrierTerm => rotate_barrier_key(&sim, CALLED_NODE, &prng).await,
+            CustodyChange::Reencryption => {
+                rotate_barrier_key(&sim, CALLED_NODE, &prng).await && wait_for_reencryption(&sim).await
+            }
+            CustodyChange::Shares => reshare(&sim, &prng).await,
+            CustodyChange::Slots => {
+                add_slot(&sim, CALLED_NODE, &prng).await && remove_random_slot(&sim, CALLED_NODE, &prng).await
+            }
+            CustodyChange::UnsealRequirement => {
                 // This is refused if both are already required, which is just as good.
-                requires(&scene, ASKED, true, &dice).await;
-                requires(&scene, ASKED, false, &dice).await
+                set_unseal_requirement(&sim, CALLED_NODE, true, &prng).await;
+                set_unseal_requirement(&sim, CALLED_NODE, false, &prng).await
             }
         }
     }
 
     /// True if the change needs an HSM with a slot on every node.
-    pub fn is_of_slots(self) -> bool {
-        matches!(self, Change::Slots | Change::Both)
+    pub fn needs_hsms(self) -> bool {
+        matches!(self, CustodyChange::Slots | CustodyChange::UnsealRequirement)
     }
 }
 
 /// Waits until all records use one barrier term. The called node may restart meanwhile: re-encryption must resume by
 /// itself.
-async fn all_follow(scene: &Scene) -> bool {
-    let (since, eye) = (scene.trace.elapsed(), scene.eye.get().expect("the cluster is initialized"));
-    let follow = || scene.cluster.life(ASKED).is_some_and(|life| eye.terms(&life.node.ledger().view()) == 1);
-    while !follow() && scene.trace.elapsed() - since < FOLLOW_MAX {
-        let mut revision = scene.cluster.life(ASKED).map(|life| life.node.ledger().subscribe());
+async fn wait_for_reencryption(sim: &Simulation) -> bool {
+    let (since, oracle) = (sim.trace.elapsed(), sim.oracle.get().expect("the cluster is initialized"));
+    let is_done = || {
+        sim.cluster
+            .process(CALLED_NODE)
+            .is_some_and(|process| oracle.barrier_term_count(&process.node.ledger().view()) == 1)
+    };
+    while !is_done() && sim.trace.elapsed() - since < REENCRYPTION_TIMEOUT {
+        let mut position = sim.cluster.process(CALLED_NODE).map(|process| process.node.ledger().subscribe());
         let written = async {
-            if let Some(revision) = &mut revision { revision.changed().await.is_ok() } else { pending().await }
+            if let Some(position) = &mut position { position.changed().await.is_ok() } else { pending().await }
         };
         // A node that crashes sends no notification, so the wait needs a timeout.
-        if tokio::time::timeout(BETWEEN, written).await == Ok(true) {
-            scene.trace.tell(ASKED.0, A_STEP);
+        if tokio::time::timeout(RETRY_DELAY, written).await == Ok(true) {
+            sim.trace.log_event(CALLED_NODE.0, EVENT_REENCRYPTION_WRITE);
         }
     }
-    scene.board.expect(Invariant::Liveness, follow(), || {
+    sim.violations.check(Invariant::Liveness, is_done(), || {
         "records are not re-encrypted under the newest barrier term".to_owned()
     });
-    follow()
+    is_done()
 }
 
 /// Which nodes lose power.
 #[derive(Clone, Copy, Debug)]
-pub enum Power {
+pub enum PowerCutTarget {
     /// All nodes at once.
-    Everybodys,
+    AllNodes,
     /// The node that received the request.
-    Asked,
+    CalledNode,
     /// The leader.
-    Leaders,
+    Leader,
 }
 
-impl Power {
+impl PowerCutTarget {
     /// All targets.
-    pub const ALL: [Power; 3] = [Power::Everybodys, Power::Asked, Power::Leaders];
+    pub const ALL: [PowerCutTarget; 3] = [PowerCutTarget::AllNodes, PowerCutTarget::CalledNode, PowerCutTarget::Leader];
 
-    fn nodes(self, scene: &Scene) -> Vec<NodeId> {
+    fn nodes(self, sim: &Simulation) -> Vec<NodeId> {
         match self {
-            Power::Everybodys => scene.cluster.all(),
-            Power::Asked => vec![ASKED],
-            Power::Leaders => scene.cluster.leader().into_iter().collect(),
+            PowerCutTarget::AllNodes => sim.cluster.node_ids(),
+            PowerCutTarget::CalledNode => vec![CALLED_NODE],
+            PowerCutTarget::Leader => sim.cluster.leader().into_iter().collect(),
         }
     }
 }
 
 /// A change, and the power cut that interrupts it.
 #[derive(Clone, Copy, Debug)]
-pub struct Interrupt {
+pub struct Interruption {
     /// The change to interrupt.
-    pub change: Change,
+    pub change: CustodyChange,
     /// Which nodes lose power.
-    pub power: Power,
+    pub target: PowerCutTarget,
     /// The delay between the request for the change and the power cut.
     pub after: Duration,
 }
 
-impl Interrupt {
+impl Interruption {
     /// Starts the change, and cuts the power after the delay. Returns the task of the change, which keeps running.
-    async fn strikes(self, scene: &Arc<Scene>) -> JoinHandle<bool> {
-        let changing = tokio::spawn(self.change.make(scene.clone(), 0));
+    async fn start_change_and_cut_power(self, sim: &Arc<Simulation>) -> JoinHandle<bool> {
+        let changing = tokio::spawn(self.change.attempt(sim.clone(), 0));
         tokio::time::sleep(self.after).await;
-        scene.trace.tell(0, if changing.is_finished() { TOO_LATE } else { "power cut during the change" });
-        for node in self.power.nodes(scene) {
-            scene.cluster.crash(node).await;
+        sim.trace
+            .log_event(0, if changing.is_finished() { EVENT_CUT_AFTER_CHANGE } else { "power cut during the change" });
+        for node in self.target.nodes(sim) {
+            sim.cluster.crash(node).await;
         }
         changing
     }
 
     /// Checks that the interrupted change does not block a new attempt.
-    async fn comes_about(self, scene: &Arc<Scene>) {
+    async fn check_change_can_be_repeated(self, sim: &Arc<Simulation>) {
         let mut done = false;
-        for nth in 1..=TRIES {
+        for nth in 1..=ATTEMPTS_MAX {
             if !done {
-                tokio::time::sleep(BETWEEN).await;
-                done = self.change.make(scene.clone(), nth).await;
+                tokio::time::sleep(RETRY_DELAY).await;
+                done = self.change.attempt(sim.clone(), nth).await;
             }
         }
-        scene.board.expect(Invariant::Liveness, done, || {
+        sim.violations.check(Invariant::Liveness, done, || {
             format!("{:?} cannot be repeated after the interruption", self.change)
         });
     }
 }
 
-impl Stage {
+impl SimRunner {
     /// Replaces the phase of load and faults: interrupts one change, and then repeats it.
-    pub(super) async fn interrupted(&self, interrupt: Interrupt) {
-        let scene = &self.scene;
-        let people = tokio::spawn(custody(scene.clone(), 0));
-        self.all_open().await;
-        if interrupt.change.is_of_slots() {
-            let dice = scene.dice("slots");
-            for node in scene.cluster.all() {
-                while !adds(scene, node, &dice).await {
-                    tokio::time::sleep(BETWEEN).await;
+    pub(super) async fn run_interrupted_change(&self, interrupt: Interruption) {
+        let sim = &self.sim;
+        let operator = tokio::spawn(run_unseal_operator(sim.clone(), 0));
+        self.wait_all_unsealed().await;
+        if interrupt.change.needs_hsms() {
+            let prng = sim.prng("slots");
+            for node in sim.cluster.node_ids() {
+                while !add_slot(sim, node, &prng).await {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
-        let count = if let Change::Records = interrupt.change { 0 } else { scene.clients.len() as u64 };
-        let clients = (0..count).map(|n| tokio::spawn(Client::new(scene, n, "at work").work()));
-        let busy: Vec<_> = clients.collect();
-        tokio::time::sleep(AT_WORK).await;
-        let changing = interrupt.strikes(scene).await;
-        self.all_open().await;
+        let count = if let CustodyChange::Reencryption = interrupt.change { 0 } else { sim.clients.len() as u64 };
+        let clients = (0..count).map(|n| tokio::spawn(SimClient::new(sim, n, "at work").run()));
+        let workloads: Vec<_> = clients.collect();
+        tokio::time::sleep(WARM_UP).await;
+        let changing = interrupt.start_change_and_cut_power(sim).await;
+        self.wait_all_unsealed().await;
         if let Err(panic) = changing.await {
-            scene.board.broke(Invariant::Sound, format!("the task that requested the change panicked: {panic}"));
+            sim.violations
+                .report(Invariant::NoNodeFailure, format!("the task that requested the change panicked: {panic}"));
         }
-        interrupt.comes_about(scene).await;
-        self.all_open().await;
-        self.end_load(busy).await;
-        people.abort();
+        interrupt.check_change_can_be_repeated(sim).await;
+        self.wait_all_unsealed().await;
+        self.end_load(workloads).await;
+        operator.abort();
     }
 }

@@ -3,7 +3,10 @@
 //! term. Each time the cluster must open again, keep its invariants, and complete the change when it is requested
 //! again.
 
-use claviger_sim::run::{A_STEP, Change, Interrupt, Power, Report, TOO_LATE, Wish, run};
+use claviger_sim::run::{
+    CustodyChange, EVENT_CUT_AFTER_CHANGE, EVENT_REENCRYPTION_WRITE, Interruption, PowerCutTarget, RunOptions,
+    RunReport, run,
+};
 use std::time::Duration;
 
 /// More cut points than any change has.
@@ -11,64 +14,79 @@ const CUTS_MAX: u32 = 300;
 /// How long before a write the power is cut, in milliseconds. A write takes a few to reach all nodes.
 const BEFORE_MS: [u64; 2] = [0, 2];
 
-fn interrupted(change: Change, power: Power, after: Duration) -> Report {
-    let interrupt = Interrupt { change, power, after };
-    let report = run(&Wish { seed: 1, interrupt: Some(interrupt), ..Wish::default() });
-    assert!(report.broken.is_empty(), "{interrupt:?}: {:?}", report.broken);
+fn run_interrupted(change: CustodyChange, target: PowerCutTarget, after: Duration) -> RunReport {
+    let interrupt = Interruption { change, target, after };
+    let report = run(&RunOptions { seed: 1, interrupt: Some(interrupt), ..RunOptions::default() });
+    assert!(report.violations.is_empty(), "{interrupt:?}: {:?}", report.violations);
     report
 }
 
 /// The times of the trace events with this text, since the start of the run.
-fn told(report: &Report, what: &str) -> Vec<Duration> {
-    report.tales.iter().filter(|tale| tale.what == what).map(|tale| tale.at).collect()
+fn event_times(report: &RunReport, what: &str) -> Vec<Duration> {
+    report.events.iter().filter(|event| event.message == what).map(|event| event.at).collect()
 }
 
-fn is_interrupted_everywhere(change: Change, step: Duration, powers: &[Power]) {
+fn interrupt_at_every_step(change: CustodyChange, step: Duration, powers: &[PowerCutTarget]) {
     for &power in powers {
-        let is_over = |cut: &u32| !told(&interrupted(change, power, step * *cut), TOO_LATE).is_empty();
+        let is_over =
+            |cut: &u32| !event_times(&run_interrupted(change, power, step * *cut), EVENT_CUT_AFTER_CHANGE).is_empty();
         let cuts = (0..CUTS_MAX).find(is_over).expect("the change completes");
         assert!(cuts >= 5, "{change:?} was interrupted {cuts} times");
     }
 }
 
 #[test]
-fn another_root_key_is_interrupted_at_every_step() {
-    is_interrupted_everywhere(Change::RootKey, Duration::from_millis(2), &Power::ALL);
+fn root_key_rotation_survives_a_power_cut_at_every_step() {
+    interrupt_at_every_step(CustodyChange::RootKey, Duration::from_millis(2), &PowerCutTarget::ALL);
 }
 
 #[test]
-fn another_barrier_term_is_interrupted_at_every_step() {
-    is_interrupted_everywhere(Change::BarrierTerm, Duration::from_millis(3), &Power::ALL);
+fn barrier_rotation_survives_a_power_cut_at_every_step() {
+    interrupt_at_every_step(CustodyChange::BarrierTerm, Duration::from_millis(3), &PowerCutTarget::ALL);
 }
 
 #[test]
-fn new_shares_are_interrupted_at_every_step() {
-    is_interrupted_everywhere(Change::Shares, Duration::from_millis(10), &[Power::Everybodys]);
-    is_interrupted_everywhere(Change::Shares, Duration::from_millis(30), &[Power::Asked, Power::Leaders]);
+fn resharing_survives_a_power_cut_at_every_step() {
+    interrupt_at_every_step(CustodyChange::Shares, Duration::from_millis(10), &[PowerCutTarget::AllNodes]);
+    interrupt_at_every_step(
+        CustodyChange::Shares,
+        Duration::from_millis(30),
+        &[PowerCutTarget::CalledNode, PowerCutTarget::Leader],
+    );
 }
 
 #[test]
-fn slots_of_hsms_are_interrupted_at_every_step() {
-    is_interrupted_everywhere(Change::Slots, Duration::from_millis(3), &[Power::Everybodys, Power::Leaders]);
+fn hsm_slot_change_survives_a_power_cut_at_every_step() {
+    interrupt_at_every_step(
+        CustodyChange::Slots,
+        Duration::from_millis(3),
+        &[PowerCutTarget::AllNodes, PowerCutTarget::Leader],
+    );
 }
 
 #[test]
-fn that_it_takes_both_is_interrupted_at_every_step() {
-    is_interrupted_everywhere(Change::Both, Duration::from_millis(10), &[Power::Everybodys, Power::Leaders]);
+fn unseal_requirement_change_survives_a_power_cut_at_every_step() {
+    interrupt_at_every_step(
+        CustodyChange::UnsealRequirement,
+        Duration::from_millis(10),
+        &[PowerCutTarget::AllNodes, PowerCutTarget::Leader],
+    );
 }
 
 /// Re-encryption takes minutes, and writes only a few times. The power is cut around each of those writes.
 #[test]
-fn records_that_follow_a_barrier_term_are_interrupted_at_every_step() {
+fn record_reencryption_survives_a_power_cut_at_every_step() {
     let whole = Duration::from_secs(500);
-    let quiet = interrupted(Change::Records, Power::Everybodys, whole);
-    let [over] = told(&quiet, TOO_LATE)[..] else { panic!("re-encryption has not finished after {whole:?}") };
-    let steps = told(&quiet, A_STEP).into_iter().map(|at| at + whole - over);
+    let quiet = run_interrupted(CustodyChange::Reencryption, PowerCutTarget::AllNodes, whole);
+    let [over] = event_times(&quiet, EVENT_CUT_AFTER_CHANGE)[..] else {
+        panic!("re-encryption has not finished after {whole:?}")
+    };
+    let steps = event_times(&quiet, EVENT_REENCRYPTION_WRITE).into_iter().map(|at| at + whole - over);
     let moments: Vec<Duration> = steps.flat_map(|at| BEFORE_MS.map(|ms| at - Duration::from_millis(ms))).collect();
     assert!(moments.len() >= 2 * BEFORE_MS.len(), "records are re-encrypted, and an old term is removed");
     for after in moments {
-        for power in [Power::Everybodys, Power::Leaders] {
-            interrupted(Change::Records, power, after);
+        for power in [PowerCutTarget::AllNodes, PowerCutTarget::Leader] {
+            run_interrupted(CustodyChange::Reencryption, power, after);
         }
     }
 }

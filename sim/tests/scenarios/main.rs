@@ -1,9 +1,9 @@
 //! Hand-written scenarios that run in the simulator.
 
+mod disk_rollback;
+mod environment;
 mod interrupted;
+mod leader_transfer;
 mod proposals;
 mod refusals;
-mod rollback;
-mod slow;
-mod transfer;
-mod world;
+mod slow_disks_and_links;

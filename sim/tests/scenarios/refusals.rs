@@ -3,20 +3,20 @@
 use bytes::Bytes;
 use claviger_core::codec::Canonical;
 use claviger_core::name::{DiskId, NodeId, VerifyingKey};
-use claviger_core::txn::Outcome;
+use claviger_core::txn::TxnOutcome;
 use claviger_env::network::{FrameKind, PeerCertificate};
-use claviger_ledger::{PinRefused, ProposeFailed, Revision, StartFailed, Timings, Unavailable};
+use claviger_ledger::{AppliedPosition, LedgerTimings, LedgerUnavailable, PinRefused, ProposeFailed, StartFailed};
 use claviger_proto::peer::v1::barrier_reply::Verdict;
 use claviger_proto::peer::v1::{BarrierReply, BarrierRequest, Envelope, ProposeRequest, RaftLeaderId, RaftVote};
-use claviger_sim::bare::cluster::Cluster;
-use claviger_sim::disk::{Honesty, SimDisk};
-use claviger_sim::network::{Weather, frame};
+use claviger_sim::disk::{DiskDurability, SimDisk};
+use claviger_sim::ledger_only::cluster::LedgerCluster;
+use claviger_sim::network::{NetworkFaultOptions, new_frame};
 use claviger_sim::trace::Trace;
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 
-const FAIR: Weather = Weather::FAIR;
+const FAIR: NetworkFaultOptions = NetworkFaultOptions::NO_FAULTS;
 const LIMIT: Duration = Duration::from_secs(5);
 
 fn simulate(future: impl Future<Output = ()>) {
@@ -24,33 +24,36 @@ fn simulate(future: impl Future<Output = ()>) {
     builder.enable_time().start_paused(true).build().unwrap().block_on(future);
 }
 
-async fn started(seed: u64) -> Cluster {
+async fn start_cluster(seed: u64) -> LedgerCluster {
     let trace = Arc::new(Trace::new(seed, None));
-    let mut cluster = Cluster::new(seed, Timings::default(), trace, FAIR, Honesty::Honest);
+    let mut cluster = LedgerCluster::new(seed, LedgerTimings::default(), trace, FAIR, DiskDurability::Honest);
     for n in 1..=3 {
         cluster.start(NodeId(n)).await.unwrap();
     }
     cluster
 }
 
-async fn founded(seed: u64) -> Cluster {
-    let mut cluster = started(seed).await;
-    assert_eq!(cluster.init().await, Outcome::Accepted(1));
+async fn init_cluster(seed: u64) -> LedgerCluster {
+    let mut cluster = start_cluster(seed).await;
+    assert_eq!(cluster.init().await, TxnOutcome::Accepted(1));
     cluster
 }
 
-async fn read_index(cluster: &Cluster, node: NodeId) -> Result<Revision, Unavailable> {
+async fn read_index(cluster: &LedgerCluster, node: NodeId) -> Result<AppliedPosition, LedgerUnavailable> {
     let ledger = cluster.ledger(node).unwrap();
     cluster.run_on(node, async move { ledger.read_index(LIMIT).await }).await.unwrap()
 }
 
 /// Asks the leader for a read index as another member, after `tamper` has changed the envelope and the certificate.
-async fn ask(cluster: &Cluster, spoil: impl FnOnce(&mut Envelope, &mut PeerCertificate)) -> Result<Bytes, String> {
+async fn request_read_index_with(
+    cluster: &LedgerCluster,
+    tamper: impl FnOnce(&mut Envelope, &mut PeerCertificate),
+) -> Result<Bytes, String> {
     let leader = cluster.leader().unwrap();
     let from = NodeId(leader.0 % 3 + 1);
     let ledger = cluster.ledger(leader).unwrap();
-    let member = ledger.view().roster().unwrap().member(from).unwrap().clone();
-    let mut certificate = PeerCertificate { key: member.key, claims: from };
+    let member = ledger.view().member_list().unwrap().member(from).unwrap().clone();
+    let mut certificate = PeerCertificate { key: member.key, claimed_id: from };
     let mut envelope = Envelope {
         lineage: Bytes::copy_from_slice(&ledger.lineage().unwrap().0),
         sender: from.0,
@@ -58,17 +61,17 @@ async fn ask(cluster: &Cluster, spoil: impl FnOnce(&mut Envelope, &mut PeerCerti
         target: leader.0,
         feature_level: 2,
     };
-    spoil(&mut envelope, &mut certificate);
+    tamper(&mut envelope, &mut certificate);
     let body = BarrierRequest { envelope: Some(envelope), leads: None }.encode_to_vec();
-    let hearing = async move { ledger.handle(certificate, frame(FrameKind::ReadIndex, body)).await };
-    cluster.run_on(leader, hearing).await.unwrap()
+    let handling = async move { ledger.handle_frame(certificate, new_frame(FrameKind::ReadIndex, body)).await };
+    cluster.run_on(leader, handling).await.unwrap()
 }
 
 /// Asks every other node, as `leader`, whether it follows the leader of this term.
-async fn follow(cluster: &Cluster, leader: NodeId, term: u64, committed: bool) -> Vec<Verdict> {
+async fn ask_followers_to_confirm(cluster: &LedgerCluster, leader: NodeId, term: u64, committed: bool) -> Vec<Verdict> {
     let lineage = cluster.ledger(leader).unwrap().lineage().unwrap();
-    let mut said = Vec::new();
-    let member = cluster.ledger(leader).unwrap().view().roster().unwrap().member(leader).unwrap().clone();
+    let mut verdicts = Vec::new();
+    let member = cluster.ledger(leader).unwrap().view().member_list().unwrap().member(leader).unwrap().clone();
     for node in (1..=3).map(NodeId).filter(|node| *node != leader) {
         let ledger = cluster.ledger(node).unwrap();
         let envelope = Envelope {
@@ -80,49 +83,53 @@ async fn follow(cluster: &Cluster, leader: NodeId, term: u64, committed: bool) -
         };
         let vote = RaftVote { leader: Some(RaftLeaderId { term, node: leader.0 }), committed };
         let body = BarrierRequest { envelope: Some(envelope), leads: Some(vote) }.encode_to_vec();
-        let certificate = PeerCertificate { key: member.key, claims: leader };
-        let hearing = async move { ledger.handle(certificate, frame(FrameKind::ReadIndex, body)).await };
-        let answer = cluster.run_on(node, hearing).await.unwrap().unwrap();
-        said.push(BarrierReply::decode(answer).unwrap().verdict());
+        let certificate = PeerCertificate { key: member.key, claimed_id: leader };
+        let handling = async move { ledger.handle_frame(certificate, new_frame(FrameKind::ReadIndex, body)).await };
+        let answer = cluster.run_on(node, handling).await.unwrap().unwrap();
+        verdicts.push(BarrierReply::decode(answer).unwrap().verdict());
     }
-    said
+    verdicts
 }
 
 #[test]
-fn says_that_it_follows_a_leader_and_no_other_and_not_when_there_is_a_later_one() {
+fn followers_confirm_only_the_current_leader_and_term() {
     simulate(async {
-        let cluster = founded(11).await;
+        let cluster = init_cluster(11).await;
         read_index(&cluster, NodeId(2)).await.unwrap();
         let old = cluster.leader().unwrap();
         let term = cluster.ledger(old).unwrap().status().term;
-        assert_eq!(follow(&cluster, old, term, true).await, [Verdict::Follows; 2]);
-        assert_eq!(follow(&cluster, old, term, false).await, [Verdict::NotLeader; 2], "a candidate");
-        assert_eq!(follow(&cluster, old, term - 1, true).await, [Verdict::NotLeader; 2]);
-        assert_eq!(follow(&cluster, old, term + 1, true).await, [Verdict::NotLeader; 2]);
+        assert_eq!(ask_followers_to_confirm(&cluster, old, term, true).await, [Verdict::Follows; 2]);
+        assert_eq!(ask_followers_to_confirm(&cluster, old, term, false).await, [Verdict::NotLeader; 2], "a candidate");
+        assert_eq!(ask_followers_to_confirm(&cluster, old, term - 1, true).await, [Verdict::NotLeader; 2]);
+        assert_eq!(ask_followers_to_confirm(&cluster, old, term + 1, true).await, [Verdict::NotLeader; 2]);
         let ledger = cluster.ledger(old).unwrap();
         cluster.run_on(old, async move { ledger.transfer_leader(LIMIT).await }).await.unwrap().unwrap();
         read_index(&cluster, old).await.unwrap();
         let new = cluster.leader().unwrap();
         let later = cluster.ledger(new).unwrap().status().term;
         assert_ne!(new, old);
-        assert_eq!(follow(&cluster, old, term, true).await, [Verdict::NotLeader; 2], "of the term before");
-        assert_eq!(follow(&cluster, new, later, true).await, [Verdict::Follows; 2]);
+        assert_eq!(
+            ask_followers_to_confirm(&cluster, old, term, true).await,
+            [Verdict::NotLeader; 2],
+            "of the term before"
+        );
+        assert_eq!(ask_followers_to_confirm(&cluster, new, later, true).await, [Verdict::Follows; 2]);
     });
 }
 
 #[test]
-fn refuses_frames_of_strangers_by_name() {
+fn refuses_frames_of_non_members_and_says_why() {
     simulate(async {
-        let cluster = founded(1).await;
+        let cluster = init_cluster(1).await;
         read_index(&cluster, NodeId(2)).await.unwrap();
-        let before = cluster.ledger(NodeId(1)).unwrap().revision();
-        let said = [
-            ask(&cluster, |_, c| c.key = VerifyingKey([7; 32])).await,
-            ask(&cluster, |_, c| c.claims = NodeId(9)).await,
-            ask(&cluster, |e, _| e.sender_disk = Bytes::from_static(&[7; 16])).await,
-            ask(&cluster, |e, _| e.lineage = Bytes::from_static(&[7; 32])).await,
-            ask(&cluster, |e, _| e.target = 9).await,
-            ask(&cluster, |e, c| (e.sender, c.claims) = (9, NodeId(9))).await,
+        let before = cluster.ledger(NodeId(1)).unwrap().applied_position();
+        let results = [
+            request_read_index_with(&cluster, |_, c| c.key = VerifyingKey([7; 32])).await,
+            request_read_index_with(&cluster, |_, c| c.claimed_id = NodeId(9)).await,
+            request_read_index_with(&cluster, |e, _| e.sender_disk = Bytes::from_static(&[7; 16])).await,
+            request_read_index_with(&cluster, |e, _| e.lineage = Bytes::from_static(&[7; 32])).await,
+            request_read_index_with(&cluster, |e, _| e.target = 9).await,
+            request_read_index_with(&cluster, |e, c| (e.sender, c.claimed_id) = (9, NodeId(9))).await,
         ];
         let wanted = [
             "the certificate's key is not the one in the roster",
@@ -132,22 +139,22 @@ fn refuses_frames_of_strangers_by_name() {
             "the frame is for another node",
             "the sender is not in the roster",
         ];
-        assert_eq!(said.map(Result::unwrap_err), wanted);
-        let good = ask(&cluster, |_, _| ()).await.unwrap();
+        assert_eq!(results.map(Result::unwrap_err), wanted);
+        let good = request_read_index_with(&cluster, |_, _| ()).await.unwrap();
         assert!(BarrierReply::decode(good).unwrap().index >= before.index);
     });
 }
 
 #[test]
-fn refuses_a_forwarded_batch_that_nobody_signed() {
+fn refuses_a_forwarded_batch_with_a_bad_signature() {
     simulate(async {
-        let cluster = founded(2).await;
+        let cluster = init_cluster(2).await;
         let leader = cluster.leader().unwrap();
         let ledger = cluster.ledger(leader).unwrap();
         let mut forged = cluster.init_batch(cluster.genesis());
         forged.signature.0[0] ^= 1;
         let from = NodeId(leader.0 % 3 + 1);
-        let member = ledger.view().roster().unwrap().member(from).unwrap().clone();
+        let member = ledger.view().member_list().unwrap().member(from).unwrap().clone();
         let envelope = Envelope {
             lineage: Bytes::copy_from_slice(&ledger.lineage().unwrap().0),
             sender: from.0,
@@ -156,12 +163,13 @@ fn refuses_a_forwarded_batch_that_nobody_signed() {
             feature_level: 2,
         };
         let request = ProposeRequest { envelope: Some(envelope), batch: Bytes::from(forged.to_bytes()) };
-        let certificate = PeerCertificate { key: member.key, claims: from };
+        let certificate = PeerCertificate { key: member.key, claimed_id: from };
         let last = ledger.status().last_log_index;
-        let body = frame(FrameKind::Propose, request.encode_to_vec());
+        let body = new_frame(FrameKind::Propose, request.encode_to_vec());
         let (handler, status) = (ledger.clone(), ledger.clone());
-        let said = cluster.run_on(leader, async move { handler.handle(certificate, body).await }).await.unwrap();
-        assert!(said.is_err());
+        let result =
+            cluster.run_on(leader, async move { handler.handle_frame(certificate, body).await }).await.unwrap();
+        assert!(result.is_err());
         assert_eq!(status.status().last_log_index, last, "nothing entered the log");
         read_index(&cluster, from).await.unwrap();
     });
@@ -170,10 +178,10 @@ fn refuses_a_forwarded_batch_that_nobody_signed() {
 #[test]
 fn refuses_peers_before_a_genesis_is_pinned_and_a_genesis_without_this_disk() {
     simulate(async {
-        let mut cluster = started(3).await;
+        let mut cluster = start_cluster(3).await;
         let ledger = cluster.ledger(NodeId(1)).unwrap();
         let mut foreign = cluster.genesis();
-        foreign.roster.members[0].disk = DiskId([9; 16]);
+        foreign.member_list.members[0].disk = DiskId([9; 16]);
         let (pinner, other) = (ledger.clone(), foreign.clone());
         let pinned = cluster.run_on(NodeId(1), async move { pinner.pin_genesis(&other).await }).await.unwrap();
         assert_eq!(pinned, Err(PinRefused::NotMember));
@@ -182,22 +190,22 @@ fn refuses_peers_before_a_genesis_is_pinned_and_a_genesis_without_this_disk() {
         let pinner = ledger.clone();
         let pinned = cluster.run_on(NodeId(1), async move { pinner.pin_genesis(&foreign).await }).await.unwrap();
         assert_eq!(pinned, Err(PinRefused::OtherCluster));
-        let nobody = PeerCertificate { key: VerifyingKey([1; 32]), claims: NodeId(2) };
+        let unknown_peer = PeerCertificate { key: VerifyingKey([1; 32]), claimed_id: NodeId(2) };
         let (handler, body) =
             (ledger.clone(), BarrierRequest { envelope: Some(Envelope::default()), leads: None }.encode_to_vec());
-        let asking = async move { handler.handle(nobody, frame(FrameKind::ReadIndex, body)).await };
-        let said = cluster.run_on(NodeId(1), asking).await.unwrap();
-        assert_eq!(said.unwrap_err(), "this node has no genesis yet");
-        assert_eq!(cluster.init().await, Outcome::Accepted(1));
+        let asking = async move { handler.handle_frame(unknown_peer, new_frame(FrameKind::ReadIndex, body)).await };
+        let result = cluster.run_on(NodeId(1), asking).await.unwrap();
+        assert_eq!(result.unwrap_err(), "this node has no genesis yet");
+        assert_eq!(cluster.init().await, TxnOutcome::Accepted(1));
         let again = cluster.run_on(NodeId(1), async move { ledger.abandon_genesis().await }).await.unwrap();
-        assert_eq!(again, Err(PinRefused::Begun));
+        assert_eq!(again, Err(PinRefused::InitBegun));
     });
 }
 
 #[test]
 fn refuses_a_data_folder_of_another_node_and_of_another_cluster() {
     simulate(async {
-        let mut cluster = founded(4).await;
+        let mut cluster = init_cluster(4).await;
         for n in [1, 2] {
             cluster.crash(NodeId(n)).await;
         }
@@ -219,9 +227,9 @@ fn refuses_a_data_folder_of_another_node_and_of_another_cluster() {
 #[test]
 fn refuses_a_wiped_disk_under_its_old_number() {
     simulate(async {
-        let mut cluster = founded(5).await;
+        let mut cluster = init_cluster(5).await;
         cluster.crash(NodeId(3)).await;
-        let wiped = SimDisk::new(cluster.trace.clone(), Honesty::Honest);
+        let wiped = SimDisk::new(cluster.trace.clone(), DiskDurability::Honest);
         cluster.nodes.get_mut(&NodeId(3)).unwrap().disk = wiped;
         cluster.start(NodeId(3)).await.unwrap();
         let (ledger, genesis) =
@@ -236,21 +244,21 @@ fn refuses_a_wiped_disk_under_its_old_number() {
 }
 
 #[test]
-fn a_sealed_node_refuses_to_author_at_once_but_follows_and_reads() {
+fn sealed_node_cannot_propose_but_replicates_and_reads() {
     simulate(async {
-        let cluster = founded(6).await;
+        let cluster = init_cluster(6).await;
         let sealed = NodeId(cluster.leader().unwrap().0 % 3 + 1);
         let ledger = cluster.ledger(sealed).unwrap();
         read_index(&cluster, sealed).await.unwrap();
         ledger.set_txn_signer(None);
         let asking = ledger.clone();
-        let told = cluster.run_on(sealed, async move { asking.checkpoint(LIMIT).await }).await.unwrap();
-        assert_eq!(told, Err(ProposeFailed::NotAuthor));
+        let result = cluster.run_on(sealed, async move { asking.propose_checkpoint(LIMIT).await }).await.unwrap();
+        assert_eq!(result, Err(ProposeFailed::CannotSign));
         let leader = cluster.leader().unwrap();
         let author = cluster.ledger(leader).unwrap();
-        let told = cluster.run_on(leader, async move { author.checkpoint(LIMIT).await }).await.unwrap();
-        assert_eq!(told, Ok(Outcome::Accepted(2)));
-        assert_eq!(read_index(&cluster, sealed).await.unwrap().sequence, 2);
+        let result = cluster.run_on(leader, async move { author.propose_checkpoint(LIMIT).await }).await.unwrap();
+        assert_eq!(result, Ok(TxnOutcome::Accepted(2)));
+        assert_eq!(read_index(&cluster, sealed).await.unwrap().revision, 2);
         assert!(ledger.status().proven);
     });
 }
@@ -258,7 +266,7 @@ fn a_sealed_node_refuses_to_author_at_once_but_follows_and_reads() {
 #[test]
 fn leadership_is_handed_over() {
     simulate(async {
-        let cluster = founded(7).await;
+        let cluster = init_cluster(7).await;
         let leader = cluster.leader().unwrap();
         let ledger = cluster.ledger(leader).unwrap();
         cluster.run_on(leader, async move { ledger.transfer_leader(LIMIT).await }).await.unwrap().unwrap();
@@ -271,15 +279,15 @@ fn leadership_is_handed_over() {
 #[test]
 fn refuses_to_answer_without_a_majority() {
     simulate(async {
-        let mut cluster = founded(8).await;
+        let mut cluster = init_cluster(8).await;
         read_index(&cluster, NodeId(3)).await.unwrap();
         for n in [1, 2] {
             cluster.crash(NodeId(n)).await;
         }
-        assert_eq!(read_index(&cluster, NodeId(3)).await.unwrap_err(), Unavailable::NoQuorum);
+        assert_eq!(read_index(&cluster, NodeId(3)).await.unwrap_err(), LedgerUnavailable::NoQuorum);
         let ledger = cluster.ledger(NodeId(3)).unwrap();
-        let told = cluster.run_on(NodeId(3), async move { ledger.checkpoint(LIMIT).await }).await.unwrap();
-        assert!(matches!(told, Err(ProposeFailed::NoQuorum | ProposeFailed::Unknown(_))), "{told:?}");
+        let result = cluster.run_on(NodeId(3), async move { ledger.propose_checkpoint(LIMIT).await }).await.unwrap();
+        assert!(matches!(result, Err(ProposeFailed::NoQuorum | ProposeFailed::Unknown(_))), "{result:?}");
         cluster.start(NodeId(1)).await.unwrap();
         read_index(&cluster, NodeId(3)).await.unwrap();
     });

@@ -21,56 +21,56 @@ use tonic::{Request, Response, Status, Streaming, transport::Server};
 pub const NAME: &str = "tenants/default/keys/k";
 
 /// A client of these nodes.
-pub fn client(pki: &Pki, addresses: &[String], deadline_ms: u64) -> Client {
+pub fn new_client(pki: &TestPki, addresses: &[String], deadline_ms: u64) -> Client {
     let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
-    let mut config = Config::new(addresses.join(",").parse().unwrap(), Files { ca: pki.ca(), cert, key });
+    let mut config = Config::new(addresses.join(",").parse().unwrap(), Files { ca: pki.ca_path(), cert, key });
     config.deadline = Duration::from_millis(deadline_ms);
     Client::new(&config).unwrap()
 }
 
 /// An open node with this script.
-pub fn node(pki: &Pki, number: u64, script: Script) -> Node {
+pub fn start_node(pki: &TestPki, number: u64, script: Script) -> FakeNode {
     let uri = format!("spiffe://example.org/claviger/node/{number}");
-    Node::start(pki, &pki.issue(&format!("node{number}"), &[&uri], 4000), v1::SealState::Open, script)
+    FakeNode::start(pki, &pki.issue(&format!("node{number}"), &[&uri], 4000), v1::SealState::Open, script)
 }
 
-static NEXT: AtomicU32 = AtomicU32::new(1);
+static NEXT_AUTHORITY_ID: AtomicU32 = AtomicU32::new(1);
 
 /// An authority, and a folder for the certificates that it issues.
-pub struct Pki {
+pub struct TestPki {
     pub folder: tempfile::TempDir,
     pub issuer: Issuer<'static, KeyPair>,
 }
 
-impl Default for Pki {
+impl Default for TestPki {
     fn default() -> Self {
-        Pki::new()
+        TestPki::new()
     }
 }
 
-impl Pki {
+impl TestPki {
     pub fn new() -> Self {
         let mut params = CertificateParams::default();
-        let (name, nonce) = (rcgen::DnType::CommonName, NEXT.fetch_add(1, Ordering::Relaxed));
+        let (name, nonce) = (rcgen::DnType::CommonName, NEXT_AUTHORITY_ID.fetch_add(1, Ordering::Relaxed));
         params.distinguished_name.push(name, format!("test authority {nonce}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
-        Pki { folder, issuer: Issuer::new(params, key) }
+        TestPki { folder, issuer: Issuer::new(params, key) }
     }
 
-    pub fn ca(&self) -> PathBuf {
+    pub fn ca_path(&self) -> PathBuf {
         self.folder.path().join("ca.crt")
     }
 
     /// Issues a certificate with these URIs, valid until this year. Returns the paths of certificate and key.
     pub fn issue(&self, stem: &str, uris: &[&str], until: i32) -> (PathBuf, PathBuf) {
-        self.issue_for(stem, uris, 1975..until)
+        self.issue_for_years(stem, uris, 1975..until)
     }
 
     /// The same, valid in these years.
-    pub fn issue_for(&self, stem: &str, uris: &[&str], years: std::ops::Range<i32>) -> (PathBuf, PathBuf) {
+    pub fn issue_for_years(&self, stem: &str, uris: &[&str], years: std::ops::Range<i32>) -> (PathBuf, PathBuf) {
         let mut params = CertificateParams::default();
         params.not_before = rcgen::date_time_ymd(years.start, 1, 1);
         params.not_after = rcgen::date_time_ymd(years.end, 1, 1);
@@ -78,21 +78,21 @@ impl Pki {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let (cert_path, key_path) = (self.path(stem, "crt"), self.path(stem, "key"));
+        let (cert_path, key_path) = (self.file_path(stem, "crt"), self.file_path(stem, "key"));
         fs::write(&cert_path, certificate.pem()).unwrap();
         fs::write(&key_path, key.serialize_pem()).unwrap();
         fs::set_permissions(&key_path, fs::Permissions::from_mode(0o600)).unwrap();
         (cert_path, key_path)
     }
 
-    fn path(&self, stem: &str, extension: &str) -> PathBuf {
+    fn file_path(&self, stem: &str, extension: &str) -> PathBuf {
         self.folder.path().join(format!("{stem}.{extension}"))
     }
 }
 
 /// A call that the node has received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Heard {
+pub struct ReceivedCall {
     pub rpc: &'static str,
     pub request_id: Vec<u8>,
     pub min_revision: u64,
@@ -100,17 +100,17 @@ pub struct Heard {
 
 /// Decides the answer: a revision, or a refusal. It gets the call, or the item of a stream, and the number of earlier
 /// ones.
-pub type Script = Arc<dyn Fn(&Heard, usize) -> Result<u64, Status> + Send + Sync>;
+pub type Script = Arc<dyn Fn(&ReceivedCall, usize) -> Result<u64, Status> + Send + Sync>;
 
 /// A fake node that runs until it is dropped.
-pub struct Node {
+pub struct FakeNode {
     pub address: SocketAddr,
-    pub heard: Arc<Mutex<Vec<Heard>>>,
+    pub received_calls: Arc<Mutex<Vec<ReceivedCall>>>,
     /// A runtime of its own, so that its connections end with the node.
     runtime: Option<Runtime>,
 }
 
-impl Drop for Node {
+impl Drop for FakeNode {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -118,26 +118,26 @@ impl Drop for Node {
     }
 }
 
-impl Node {
-    pub fn start(pki: &Pki, certificate: &(PathBuf, PathBuf), state: v1::SealState, script: Script) -> Self {
+impl FakeNode {
+    pub fn start(pki: &TestPki, certificate: &(PathBuf, PathBuf), state: v1::SealState, script: Script) -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
-        let heard = Arc::new(Mutex::new(Vec::new()));
-        let fake = Fake { script, state, heard: heard.clone() };
-        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server_tls(&pki.ca(), certificate)));
+        let received_calls = Arc::new(Mutex::new(Vec::new()));
+        let fake = FakeService { script, state, received_calls: received_calls.clone() };
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server_tls_config(&pki.ca_path(), certificate)));
         runtime.spawn(async move { serve(TcpListener::from_std(listener).unwrap(), acceptor, fake).await });
-        Node { address, heard, runtime: Some(runtime) }
+        FakeNode { address, received_calls, runtime: Some(runtime) }
     }
 
     /// How many calls of this name were received.
-    pub fn count(&self, rpc: &str) -> usize {
-        self.heard.lock().unwrap().iter().filter(|call| call.rpc == rpc).count()
+    pub fn count_calls(&self, rpc: &str) -> usize {
+        self.received_calls.lock().unwrap().iter().filter(|call| call.rpc == rpc).count()
     }
 
-    pub fn calls(&self) -> Vec<Heard> {
-        self.heard.lock().unwrap().clone()
+    pub fn calls(&self) -> Vec<ReceivedCall> {
+        self.received_calls.lock().unwrap().clone()
     }
 }
 
@@ -146,9 +146,9 @@ const DAMAGED: &[u8] = b"damaged";
 /// A message with this plaintext gets no answer, neither in a call of its own nor on a stream.
 pub const NO_ANSWER: &[u8] = b"no answer";
 /// An item with this plaintext gets no answer on a stream. A call of its own is answered.
-pub const ANSWERED_ALONE: &[u8] = b"answered alone";
+pub const ANSWERED_ONLY_AS_CALL: &[u8] = b"answered alone";
 /// An item with this plaintext breaks its stream. A call of its own is answered.
-pub const BREAKS_OFF: &[u8] = b"breaks off";
+pub const BREAKS_STREAM: &[u8] = b"breaks off";
 /// If a script returns this revision, an encryption gets no answer.
 pub const HANGS: u64 = u64::MAX;
 /// If a script returns this revision when a stream is opened, the stream is never read.
@@ -157,11 +157,11 @@ pub const NEVER_READ: u64 = 0;
 /// If a script returns this revision, the cluster has lost its other two voters.
 pub const WITHOUT_MAJORITY: u64 = u64::MAX - 1;
 
-pub fn always(answer: impl Fn() -> Result<u64, Status> + Send + Sync + 'static) -> Script {
+pub fn constant_script(answer: impl Fn() -> Result<u64, Status> + Send + Sync + 'static) -> Script {
     Arc::new(move |_, _| answer())
 }
 
-fn server_tls(ca: &Path, (cert, key): &(PathBuf, PathBuf)) -> rustls::ServerConfig {
+fn server_tls_config(ca: &Path, (cert, key): &(PathBuf, PathBuf)) -> rustls::ServerConfig {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca).unwrap()).unwrap();
@@ -179,7 +179,7 @@ fn server_tls(ca: &Path, (cert, key): &(PathBuf, PathBuf)) -> rustls::ServerConf
     config
 }
 
-async fn serve(listener: TcpListener, acceptor: tokio_rustls::TlsAcceptor, fake: Fake) {
+async fn serve(listener: TcpListener, acceptor: tokio_rustls::TlsAcceptor, fake: FakeService) {
     let (sender, receiver) = tokio::sync::mpsc::channel(16);
     let accept = async move {
         while let Ok((tcp, _)) = listener.accept().await {
@@ -198,22 +198,23 @@ async fn serve(listener: TcpListener, acceptor: tokio_rustls::TlsAcceptor, fake:
 }
 
 #[derive(Clone)]
-struct Fake {
+struct FakeService {
     script: Script,
     state: v1::SealState,
-    heard: Arc<Mutex<Vec<Heard>>>,
+    received_calls: Arc<Mutex<Vec<ReceivedCall>>>,
 }
 
-impl Fake {
-    fn answer(&self, rpc: &'static str, request_id: &[u8], read: Option<v1::ReadOptions>) -> Result<u64, Status> {
-        let call = Heard { rpc, request_id: request_id.to_vec(), min_revision: read.map_or(0, |r| r.min_revision) };
-        let mut heard = self.heard.lock().unwrap();
-        heard.push(call.clone());
-        (self.script)(&call, heard.len() - 1)
+impl FakeService {
+    fn run_script(&self, rpc: &'static str, request_id: &[u8], read: Option<v1::ReadOptions>) -> Result<u64, Status> {
+        let call =
+            ReceivedCall { rpc, request_id: request_id.to_vec(), min_revision: read.map_or(0, |r| r.min_revision) };
+        let mut received_calls = self.received_calls.lock().unwrap();
+        received_calls.push(call.clone());
+        (self.script)(&call, received_calls.len() - 1)
     }
 
-    fn key(&self, rpc: &'static str, name: String, id: &[u8]) -> Result<(Option<v1::Key>, u64), Status> {
-        let revision = self.answer(rpc, id, None)?;
+    fn key_response(&self, rpc: &'static str, name: String, id: &[u8]) -> Result<(Option<v1::Key>, u64), Status> {
+        let revision = self.run_script(rpc, id, None)?;
         Ok((
             Some(v1::Key { name, revision, primary_version: 1, state: 1, algorithm: 1, ..Default::default() }),
             revision,
@@ -222,122 +223,132 @@ impl Fake {
 }
 
 /// A voter that cannot be reached.
-fn lost(node: u64) -> v1::NodeStatus {
+fn unreachable_voter(node: u64) -> v1::NodeStatus {
     v1::NodeStatus { node, votes: true, ..Default::default() }
 }
 
-type Reply<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl crypto_server::Crypto for Fake {
-    async fn encrypt(&self, request: Request<v1::EncryptRequest>) -> Reply<v1::EncryptResponse> {
-        let ask = request.into_inner();
-        let revision = self.answer("Encrypt", &[], ask.read)?;
-        if ask.plaintext == NO_ANSWER || revision == HANGS {
+impl crypto_server::Crypto for FakeService {
+    async fn encrypt(&self, request: Request<v1::EncryptRequest>) -> RpcResult<v1::EncryptResponse> {
+        let request = request.into_inner();
+        let revision = self.run_script("Encrypt", &[], request.read)?;
+        if request.plaintext == NO_ANSWER || revision == HANGS {
             std::future::pending::<()>().await;
         }
-        Ok(Response::new(encrypted(&ask.plaintext, revision)))
+        Ok(Response::new(encrypt_response(&request.plaintext, revision)))
     }
-    async fn decrypt(&self, request: Request<v1::DecryptRequest>) -> Reply<v1::DecryptResponse> {
-        let ask = request.into_inner();
-        let revision = self.answer("Decrypt", &[], ask.read)?;
-        Ok(Response::new(v1::DecryptResponse { plaintext: ask.ciphertext.slice(128..), version: 1, revision }))
+    async fn decrypt(&self, request: Request<v1::DecryptRequest>) -> RpcResult<v1::DecryptResponse> {
+        let request = request.into_inner();
+        let revision = self.run_script("Decrypt", &[], request.read)?;
+        Ok(Response::new(v1::DecryptResponse { plaintext: request.ciphertext.slice(128..), version: 1, revision }))
     }
-    async fn re_encrypt(&self, request: Request<v1::ReEncryptRequest>) -> Reply<v1::ReEncryptResponse> {
-        let ask = request.into_inner();
-        let revision = self.answer("ReEncrypt", &[], ask.read)?;
-        let ciphertext = ask.ciphertext;
+    async fn re_encrypt(&self, request: Request<v1::ReEncryptRequest>) -> RpcResult<v1::ReEncryptResponse> {
+        let request = request.into_inner();
+        let revision = self.run_script("ReEncrypt", &[], request.read)?;
+        let ciphertext = request.ciphertext;
         Ok(Response::new(v1::ReEncryptResponse { ciphertext, version: 2, source_version: 1, revision }))
     }
     /// Refuses items without a plaintext, and leaves out those that get no answer.
-    async fn batch_encrypt(&self, request: Request<v1::BatchEncryptRequest>) -> Reply<v1::BatchEncryptResponse> {
+    async fn batch_encrypt(&self, request: Request<v1::BatchEncryptRequest>) -> RpcResult<v1::BatchEncryptResponse> {
         use v1::batch_encrypt_result::Outcome;
-        let ask = request.into_inner();
-        let revision = self.answer("BatchEncrypt", &[], ask.read)?;
+        let request = request.into_inner();
+        let revision = self.run_script("BatchEncrypt", &[], request.read)?;
         let outcome = |item: v1::EncryptRequest| match item.plaintext.is_empty() {
-            true => Outcome::Error(disabled()),
-            false => Outcome::Response(encrypted(&item.plaintext, revision)),
+            true => Outcome::Error(disabled_item_error()),
+            false => Outcome::Response(encrypt_response(&item.plaintext, revision)),
         };
         let result = |item| v1::BatchEncryptResult { outcome: Some(outcome(item)) };
-        let results = ask.requests.into_iter().filter(|item| item.plaintext != NO_ANSWER).map(result).collect();
+        let results = request.requests.into_iter().filter(|item| item.plaintext != NO_ANSWER).map(result).collect();
         Ok(Response::new(v1::BatchEncryptResponse { results, revision }))
     }
     /// Refuses items that are too short.
-    async fn batch_decrypt(&self, request: Request<v1::BatchDecryptRequest>) -> Reply<v1::BatchDecryptResponse> {
+    async fn batch_decrypt(&self, request: Request<v1::BatchDecryptRequest>) -> RpcResult<v1::BatchDecryptResponse> {
         use v1::batch_decrypt_result::Outcome;
-        let ask = request.into_inner();
-        let revision = self.answer("BatchDecrypt", &[], ask.read)?;
+        let request = request.into_inner();
+        let revision = self.run_script("BatchDecrypt", &[], request.read)?;
         let outcome = |item: v1::DecryptRequest| match item.ciphertext.len() < 128 {
-            true => Outcome::Error(failed(&Status::invalid_argument("refused: the ciphertext does not open"))),
+            true => Outcome::Error(to_item_error(&Status::invalid_argument("refused: the ciphertext does not open"))),
             false => {
                 let plaintext = item.ciphertext.slice(128..);
                 Outcome::Response(v1::DecryptResponse { plaintext, version: 1, revision })
             }
         };
         let result = |item| v1::BatchDecryptResult { outcome: Some(outcome(item)) };
-        let results = ask.requests.into_iter().map(result).collect();
+        let results = request.requests.into_iter().map(result).collect();
         Ok(Response::new(v1::BatchDecryptResponse { results, revision }))
     }
     /// Refuses items that are too short. An item without a name gets an outcome that this release does not know.
-    async fn batch_re_encrypt(&self, request: Request<v1::BatchReEncryptRequest>) -> Reply<v1::BatchReEncryptResponse> {
+    async fn batch_re_encrypt(
+        &self,
+        request: Request<v1::BatchReEncryptRequest>,
+    ) -> RpcResult<v1::BatchReEncryptResponse> {
         use v1::batch_re_encrypt_result::Outcome;
-        let ask = request.into_inner();
-        let revision = self.answer("BatchReEncrypt", &[], ask.read)?;
-        let outcome =
-            |item: v1::ReEncryptRequest| match item.ciphertext.len() < 128 || item.ciphertext.ends_with(DAMAGED) {
-                true => Outcome::Error(failed(&Status::invalid_argument("refused: the ciphertext does not open"))),
-                false => Outcome::Response(v1::ReEncryptResponse {
-                    ciphertext: [&item.ciphertext[..], b" new"].concat().into(),
-                    version: 2,
-                    source_version: 1,
-                    revision,
-                }),
-            };
+        let request = request.into_inner();
+        let revision = self.run_script("BatchReEncrypt", &[], request.read)?;
+        let outcome = |item: v1::ReEncryptRequest| match item.ciphertext.len() < 128
+            || item.ciphertext.ends_with(DAMAGED)
+        {
+            true => Outcome::Error(to_item_error(&Status::invalid_argument("refused: the ciphertext does not open"))),
+            false => Outcome::Response(v1::ReEncryptResponse {
+                ciphertext: [&item.ciphertext[..], b" new"].concat().into(),
+                version: 2,
+                source_version: 1,
+                revision,
+            }),
+        };
         let result = |item: v1::ReEncryptRequest| v1::BatchReEncryptResult {
             outcome: (!item.name.is_empty()).then(|| outcome(item)),
         };
-        let results = ask.requests.into_iter().map(result).collect();
+        let results = request.requests.into_iter().map(result).collect();
         Ok(Response::new(v1::BatchReEncryptResponse { results, revision }))
     }
 
-    async fn generate_data_key(&self, _: Request<v1::GenerateDataKeyRequest>) -> Reply<v1::GenerateDataKeyResponse> {
+    async fn generate_data_key(
+        &self,
+        _: Request<v1::GenerateDataKeyRequest>,
+    ) -> RpcResult<v1::GenerateDataKeyResponse> {
         Err(Status::unimplemented("as an older release"))
     }
     async fn generate_random_bytes(
         &self,
         _: Request<v1::GenerateRandomBytesRequest>,
-    ) -> Reply<v1::GenerateRandomBytesResponse> {
+    ) -> RpcResult<v1::GenerateRandomBytesResponse> {
         Err(Status::unimplemented("as an older release"))
     }
     async fn generate_message_key(
         &self,
         _: Request<v1::GenerateMessageKeyRequest>,
-    ) -> Reply<v1::GenerateMessageKeyResponse> {
+    ) -> RpcResult<v1::GenerateMessageKeyResponse> {
         Err(Status::unimplemented("as an older release"))
     }
-    async fn generate_file_key(&self, _: Request<v1::GenerateFileKeyRequest>) -> Reply<v1::GenerateFileKeyResponse> {
+    async fn generate_file_key(
+        &self,
+        _: Request<v1::GenerateFileKeyRequest>,
+    ) -> RpcResult<v1::GenerateFileKeyResponse> {
         Err(Status::unimplemented("as an older release"))
     }
-    async fn open_message_key(&self, _: Request<v1::OpenMessageKeyRequest>) -> Reply<v1::OpenMessageKeyResponse> {
+    async fn open_message_key(&self, _: Request<v1::OpenMessageKeyRequest>) -> RpcResult<v1::OpenMessageKeyResponse> {
         Err(Status::unimplemented("as an older release"))
     }
 
-    type EncryptStreamStream = Flow<v1::EncryptStreamResponse>;
-    type DecryptStreamStream = Flow<v1::DecryptStreamResponse>;
+    type EncryptStreamStream = ResponseStream<v1::EncryptStreamResponse>;
+    type DecryptStreamStream = ResponseStream<v1::DecryptStreamResponse>;
 
     /// Returns each piece unchanged, after a header without meaning. A piece that begins with `!` ends the stream with
     /// an error, and one that begins with `.` ends it without one.
     async fn encrypt_stream(
         &self,
         request: Request<Streaming<v1::EncryptStreamRequest>>,
-    ) -> Reply<Self::EncryptStreamStream> {
+    ) -> RpcResult<Self::EncryptStreamStream> {
         use v1::{encrypt_stream_request::Part as Asked, encrypt_stream_response::Part};
-        let revision = self.answer("EncryptStream", &[], None)?;
+        let revision = self.run_script("EncryptStream", &[], None)?;
         let header: Bytes = [&b"CLAV\x01\x02\0\0"[..], &[0; 104]].concat().into();
         let started = Part::Started(v1::EncryptStreamStarted { header, version: 1, revision });
         let answer = move |frame: Result<v1::EncryptStreamRequest, Status>| match frame?.part.unwrap() {
             Asked::Start(_) => Ok::<_, Status>(Some(started.clone())),
-            Asked::Plaintext(piece) => Ok(passed(piece)?.map(Part::Ciphertext)),
+            Asked::Plaintext(piece) => Ok(echo_piece(piece)?.map(Part::Ciphertext)),
         };
         let answers = request.into_inner().map(answer);
         let answers = answers.take_while(|answer| !matches!(answer, Ok(None)));
@@ -348,167 +359,180 @@ impl crypto_server::Crypto for Fake {
     async fn decrypt_stream(
         &self,
         request: Request<Streaming<v1::DecryptStreamRequest>>,
-    ) -> Reply<Self::DecryptStreamStream> {
+    ) -> RpcResult<Self::DecryptStreamStream> {
         use v1::{decrypt_stream_request::Part as Asked, decrypt_stream_response::Part};
-        let revision = self.answer("DecryptStream", &[], None)?;
+        let revision = self.run_script("DecryptStream", &[], None)?;
         let answer = move |frame: Result<v1::DecryptStreamRequest, Status>| match frame?.part.unwrap() {
             Asked::Start(_) => Ok::<_, Status>(Some(Part::Started(v1::DecryptStreamStarted { version: 1, revision }))),
-            Asked::Ciphertext(piece) => Ok(passed(piece)?.map(Part::Plaintext)),
+            Asked::Ciphertext(piece) => Ok(echo_piece(piece)?.map(Part::Plaintext)),
         };
         let answers = request.into_inner().map(answer);
         let answers = answers.take_while(|answer| !matches!(answer, Ok(None)));
         Ok(Response::new(Box::pin(answers.map(|part| Ok(v1::DecryptStreamResponse { part: part? })))))
     }
 
-    type PipelineStream = Answers;
+    type PipelineStream = PipelineResponses;
 
     /// Answers each item as its call would be answered.
-    async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> Reply<Answers> {
+    async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> RpcResult<PipelineResponses> {
         let (fake, frames) = (self.clone(), request.into_inner());
-        if self.answer("Pipeline", &[], None)? == NEVER_READ {
+        if self.run_script("Pipeline", &[], None)? == NEVER_READ {
             let unread = frames.map(|_| Err(Status::unknown("read after all")));
             return Ok(Response::new(Box::pin(tokio_stream::pending().chain(unread))));
         }
         let answers =
-            frames.filter_map(move |frame| frame.map(|frame| fake.item(frame)).transpose()).map(Result::flatten);
+            frames.filter_map(move |frame| frame.map(|frame| fake.answer_item(frame)).transpose()).map(Result::flatten);
         Ok(Response::new(Box::pin(answers)))
     }
-    async fn sign(&self, _: Request<v1::SignRequest>) -> Reply<v1::SignResponse> {
+    async fn sign(&self, _: Request<v1::SignRequest>) -> RpcResult<v1::SignResponse> {
         Err(Status::unimplemented(""))
     }
 
-    async fn sign_version(&self, _: Request<v1::SignVersionRequest>) -> Reply<v1::SignResponse> {
+    async fn sign_version(&self, _: Request<v1::SignVersionRequest>) -> RpcResult<v1::SignResponse> {
         Err(Status::unimplemented(""))
     }
-    async fn verify(&self, _: Request<v1::VerifyRequest>) -> Reply<v1::VerifyResponse> {
+    async fn verify(&self, _: Request<v1::VerifyRequest>) -> RpcResult<v1::VerifyResponse> {
         Err(Status::unimplemented(""))
     }
-    async fn decapsulate(&self, _: Request<v1::DecapsulateRequest>) -> Reply<v1::DecapsulateResponse> {
+    async fn decapsulate(&self, _: Request<v1::DecapsulateRequest>) -> RpcResult<v1::DecapsulateResponse> {
         Err(Status::unimplemented(""))
     }
 }
 
-impl Fake {
+impl FakeService {
     /// The answer to an item, or an error that ends the stream. None for no answer.
-    fn item(&self, frame: v1::PipelineRequest) -> Option<Result<v1::PipelineResponse, Status>> {
+    fn answer_item(&self, frame: v1::PipelineRequest) -> Option<Result<v1::PipelineResponse, Status>> {
         use v1::{pipeline_request::Ask, pipeline_response::Outcome};
-        let v1::PipelineRequest { id, ask } = frame;
-        let Some(Ask::Encrypt(item)) = ask else { return Some(Err(Status::unimplemented("fake"))) };
-        if item.plaintext == NO_ANSWER || item.plaintext == ANSWERED_ALONE {
+        let v1::PipelineRequest { id, ask: request } = frame;
+        let Some(Ask::Encrypt(item)) = request else { return Some(Err(Status::unimplemented("fake"))) };
+        if item.plaintext == NO_ANSWER || item.plaintext == ANSWERED_ONLY_AS_CALL {
             return None;
         }
-        if item.plaintext == BREAKS_OFF {
+        if item.plaintext == BREAKS_STREAM {
             return Some(Err(Status::unavailable("unavailable: the node stops")));
         }
-        let outcome = match self.answer("Item", &[], item.read) {
-            Ok(_) if item.plaintext.is_empty() => Outcome::Error(disabled()),
-            Ok(revision) => Outcome::Encrypt(encrypted(&item.plaintext, revision)),
-            Err(status) => Outcome::Error(failed(&status)),
+        let outcome = match self.run_script("Item", &[], item.read) {
+            Ok(_) if item.plaintext.is_empty() => Outcome::Error(disabled_item_error()),
+            Ok(revision) => Outcome::Encrypt(encrypt_response(&item.plaintext, revision)),
+            Err(status) => Outcome::Error(to_item_error(&status)),
         };
         Some(Ok(v1::PipelineResponse { id, outcome: Some(outcome) }))
     }
 }
 
-fn encrypted(plaintext: &[u8], revision: u64) -> v1::EncryptResponse {
+fn encrypt_response(plaintext: &[u8], revision: u64) -> v1::EncryptResponse {
     let ciphertext = [&b"CLAV\x01\x01\0\0"[..], &[0; 120], plaintext].concat().into();
     v1::EncryptResponse { ciphertext, version: 1, revision }
 }
 
-fn failed(status: &Status) -> v1::ItemError {
+fn to_item_error(status: &Status) -> v1::ItemError {
     v1::ItemError { code: status.code() as i32, reason: String::new(), message: status.message().into() }
 }
 
-type Answers = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<v1::PipelineResponse, Status>> + Send>>;
+type PipelineResponses =
+    std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<v1::PipelineResponse, Status>> + Send>>;
 
-fn disabled() -> v1::ItemError {
+fn disabled_item_error() -> v1::ItemError {
     v1::ItemError { code: 9, reason: "disabled".into(), message: "refused: the key is disabled".into() }
 }
 
 #[tonic::async_trait]
-impl keys_server::Keys for Fake {
-    async fn create_key(&self, request: Request<v1::CreateKeyRequest>) -> Reply<v1::CreateKeyResponse> {
-        let ask = request.into_inner();
-        let (key, revision) = self.key("CreateKey", ask.name, &ask.request_id)?;
+impl keys_server::Keys for FakeService {
+    async fn create_key(&self, request: Request<v1::CreateKeyRequest>) -> RpcResult<v1::CreateKeyResponse> {
+        let request = request.into_inner();
+        let (key, revision) = self.key_response("CreateKey", request.name, &request.request_id)?;
         Ok(Response::new(v1::CreateKeyResponse { key, revision }))
     }
-    async fn get_key(&self, request: Request<v1::GetKeyRequest>) -> Reply<v1::GetKeyResponse> {
-        let ask = request.into_inner();
-        let revision = self.answer("GetKey", &[], ask.read)?;
-        Ok(Response::new(v1::GetKeyResponse { key: Some(v1::Key { name: ask.name, ..Default::default() }), revision }))
+    async fn get_key(&self, request: Request<v1::GetKeyRequest>) -> RpcResult<v1::GetKeyResponse> {
+        let request = request.into_inner();
+        let revision = self.run_script("GetKey", &[], request.read)?;
+        Ok(Response::new(v1::GetKeyResponse {
+            key: Some(v1::Key { name: request.name, ..Default::default() }),
+            revision,
+        }))
     }
-    async fn list_keys(&self, _: Request<v1::ListKeysRequest>) -> Reply<v1::ListKeysResponse> {
+    async fn list_keys(&self, _: Request<v1::ListKeysRequest>) -> RpcResult<v1::ListKeysResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn update_key(&self, _: Request<v1::UpdateKeyRequest>) -> Reply<v1::UpdateKeyResponse> {
+    async fn update_key(&self, _: Request<v1::UpdateKeyRequest>) -> RpcResult<v1::UpdateKeyResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn enable_key(&self, _: Request<v1::EnableKeyRequest>) -> Reply<v1::EnableKeyResponse> {
+    async fn enable_key(&self, _: Request<v1::EnableKeyRequest>) -> RpcResult<v1::EnableKeyResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn disable_key(&self, _: Request<v1::DisableKeyRequest>) -> Reply<v1::DisableKeyResponse> {
+    async fn disable_key(&self, _: Request<v1::DisableKeyRequest>) -> RpcResult<v1::DisableKeyResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn rotate_key(&self, request: Request<v1::RotateKeyRequest>) -> Reply<v1::RotateKeyResponse> {
-        let ask = request.into_inner();
-        let (key, revision) = self.key("RotateKey", ask.name, &ask.request_id)?;
+    async fn rotate_key(&self, request: Request<v1::RotateKeyRequest>) -> RpcResult<v1::RotateKeyResponse> {
+        let request = request.into_inner();
+        let (key, revision) = self.key_response("RotateKey", request.name, &request.request_id)?;
         Ok(Response::new(v1::RotateKeyResponse { key, revision }))
     }
-    async fn get_public_key(&self, _: Request<v1::GetPublicKeyRequest>) -> Reply<v1::GetPublicKeyResponse> {
+    async fn get_public_key(&self, _: Request<v1::GetPublicKeyRequest>) -> RpcResult<v1::GetPublicKeyResponse> {
         Err(Status::unimplemented(""))
     }
 
     async fn prepare_key_version(
         &self,
         _: Request<v1::PrepareKeyVersionRequest>,
-    ) -> Reply<v1::PrepareKeyVersionResponse> {
+    ) -> RpcResult<v1::PrepareKeyVersionResponse> {
         Err(Status::unimplemented(""))
     }
 
-    async fn get_public_key_set(&self, _: Request<v1::GetPublicKeySetRequest>) -> Reply<v1::GetPublicKeySetResponse> {
+    async fn get_public_key_set(
+        &self,
+        _: Request<v1::GetPublicKeySetRequest>,
+    ) -> RpcResult<v1::GetPublicKeySetResponse> {
         Err(Status::unimplemented(""))
     }
-    async fn enable_key_version(&self, _: Request<v1::EnableKeyVersionRequest>) -> Reply<v1::EnableKeyVersionResponse> {
+    async fn enable_key_version(
+        &self,
+        _: Request<v1::EnableKeyVersionRequest>,
+    ) -> RpcResult<v1::EnableKeyVersionResponse> {
         Err(Status::unimplemented(""))
     }
     async fn disable_key_version(
         &self,
         _: Request<v1::DisableKeyVersionRequest>,
-    ) -> Reply<v1::DisableKeyVersionResponse> {
+    ) -> RpcResult<v1::DisableKeyVersionResponse> {
         Err(Status::unimplemented(""))
     }
     async fn destroy_key_version(
         &self,
         _: Request<v1::DestroyKeyVersionRequest>,
-    ) -> Reply<v1::DestroyKeyVersionResponse> {
+    ) -> RpcResult<v1::DestroyKeyVersionResponse> {
         Err(Status::unimplemented(""))
     }
     async fn restore_key_version(
         &self,
         _: Request<v1::RestoreKeyVersionRequest>,
-    ) -> Reply<v1::RestoreKeyVersionResponse> {
+    ) -> RpcResult<v1::RestoreKeyVersionResponse> {
         Err(Status::unimplemented(""))
     }
-    async fn import_key(&self, _: Request<v1::ImportKeyRequest>) -> Reply<v1::ImportKeyResponse> {
+    async fn import_key(&self, _: Request<v1::ImportKeyRequest>) -> RpcResult<v1::ImportKeyResponse> {
         Err(Status::unimplemented(""))
     }
-    async fn export_key_version(&self, _: Request<v1::ExportKeyVersionRequest>) -> Reply<v1::ExportKeyVersionResponse> {
+    async fn export_key_version(
+        &self,
+        _: Request<v1::ExportKeyVersionRequest>,
+    ) -> RpcResult<v1::ExportKeyVersionResponse> {
         Err(Status::unimplemented(""))
     }
-    async fn list_tenants(&self, _: Request<v1::ListTenantsRequest>) -> Reply<v1::ListTenantsResponse> {
+    async fn list_tenants(&self, _: Request<v1::ListTenantsRequest>) -> RpcResult<v1::ListTenantsResponse> {
         Err(Status::unimplemented(""))
     }
-    async fn get_tenant(&self, _: Request<v1::GetTenantRequest>) -> Reply<v1::GetTenantResponse> {
+    async fn get_tenant(&self, _: Request<v1::GetTenantRequest>) -> RpcResult<v1::GetTenantResponse> {
         Err(Status::unimplemented(""))
     }
-    async fn update_tenant(&self, _: Request<v1::UpdateTenantRequest>) -> Reply<v1::UpdateTenantResponse> {
+    async fn update_tenant(&self, _: Request<v1::UpdateTenantRequest>) -> RpcResult<v1::UpdateTenantResponse> {
         Err(Status::unimplemented(""))
     }
 }
 
 #[tonic::async_trait]
-impl seal_server::Seal for Fake {
-    async fn get_seal_status(&self, _: Request<v1::GetSealStatusRequest>) -> Reply<v1::GetSealStatusResponse> {
-        self.answer("GetSealStatus", &[], None)?;
+impl seal_server::Seal for FakeService {
+    async fn get_seal_status(&self, _: Request<v1::GetSealStatusRequest>) -> RpcResult<v1::GetSealStatusResponse> {
+        self.run_script("GetSealStatus", &[], None)?;
         let answer = v1::GetSealStatusResponse {
             node: 1,
             state: self.state.into(),
@@ -518,89 +542,92 @@ impl seal_server::Seal for Fake {
         };
         Ok(Response::new(answer))
     }
-    async fn initialize(&self, _: Request<v1::InitializeRequest>) -> Reply<v1::InitializeResponse> {
+    async fn initialize(&self, _: Request<v1::InitializeRequest>) -> RpcResult<v1::InitializeResponse> {
         Err(Status::unimplemented("fake"))
     }
     async fn abandon_initialize(
         &self,
         _: Request<v1::AbandonInitializeRequest>,
-    ) -> Reply<v1::AbandonInitializeResponse> {
+    ) -> RpcResult<v1::AbandonInitializeResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn begin_unseal(&self, _: Request<v1::BeginUnsealRequest>) -> Reply<v1::BeginUnsealResponse> {
+    async fn begin_unseal(&self, _: Request<v1::BeginUnsealRequest>) -> RpcResult<v1::BeginUnsealResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn get_ceremony(&self, _: Request<v1::GetCeremonyRequest>) -> Reply<v1::GetCeremonyResponse> {
+    async fn get_ceremony(&self, _: Request<v1::GetCeremonyRequest>) -> RpcResult<v1::GetCeremonyResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn offer_share(&self, _: Request<v1::OfferShareRequest>) -> Reply<v1::OfferShareResponse> {
+    async fn offer_share(&self, _: Request<v1::OfferShareRequest>) -> RpcResult<v1::OfferShareResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn begin_recovery(&self, _: Request<v1::BeginRecoveryRequest>) -> Reply<v1::BeginRecoveryResponse> {
+    async fn begin_recovery(&self, _: Request<v1::BeginRecoveryRequest>) -> RpcResult<v1::BeginRecoveryResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn get_recovery(&self, _: Request<v1::GetRecoveryRequest>) -> Reply<v1::GetRecoveryResponse> {
+    async fn get_recovery(&self, _: Request<v1::GetRecoveryRequest>) -> RpcResult<v1::GetRecoveryResponse> {
         Err(Status::unimplemented("fake"))
     }
     async fn consent_to_recovery(
         &self,
         _: Request<v1::ConsentToRecoveryRequest>,
-    ) -> Reply<v1::ConsentToRecoveryResponse> {
+    ) -> RpcResult<v1::ConsentToRecoveryResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn rotate_root(&self, _: Request<v1::RotateRootRequest>) -> Reply<v1::RotateRootResponse> {
+    async fn rotate_root(&self, _: Request<v1::RotateRootRequest>) -> RpcResult<v1::RotateRootResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn add_slot(&self, _: Request<v1::AddSlotRequest>) -> Reply<v1::AddSlotResponse> {
+    async fn add_slot(&self, _: Request<v1::AddSlotRequest>) -> RpcResult<v1::AddSlotResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn list_slots(&self, _: Request<v1::ListSlotsRequest>) -> Reply<v1::ListSlotsResponse> {
+    async fn list_slots(&self, _: Request<v1::ListSlotsRequest>) -> RpcResult<v1::ListSlotsResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn list_transcripts(&self, _: Request<v1::ListTranscriptsRequest>) -> Reply<v1::ListTranscriptsResponse> {
+    async fn list_transcripts(&self, _: Request<v1::ListTranscriptsRequest>) -> RpcResult<v1::ListTranscriptsResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn remove_slot(&self, _: Request<v1::RemoveSlotRequest>) -> Reply<v1::RemoveSlotResponse> {
+    async fn remove_slot(&self, _: Request<v1::RemoveSlotRequest>) -> RpcResult<v1::RemoveSlotResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn require_slots(&self, _: Request<v1::RequireSlotsRequest>) -> Reply<v1::RequireSlotsResponse> {
+    async fn require_slots(&self, _: Request<v1::RequireSlotsRequest>) -> RpcResult<v1::RequireSlotsResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn rotate_barrier(&self, _: Request<v1::RotateBarrierRequest>) -> Reply<v1::RotateBarrierResponse> {
+    async fn rotate_barrier(&self, _: Request<v1::RotateBarrierRequest>) -> RpcResult<v1::RotateBarrierResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn list_shares(&self, _: Request<v1::ListSharesRequest>) -> Reply<v1::ListSharesResponse> {
+    async fn list_shares(&self, _: Request<v1::ListSharesRequest>) -> RpcResult<v1::ListSharesResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn prove_share(&self, _: Request<v1::ProveShareRequest>) -> Reply<v1::ProveShareResponse> {
+    async fn prove_share(&self, _: Request<v1::ProveShareRequest>) -> RpcResult<v1::ProveShareResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn begin_resharing(&self, _: Request<v1::BeginResharingRequest>) -> Reply<v1::BeginResharingResponse> {
+    async fn begin_resharing(&self, _: Request<v1::BeginResharingRequest>) -> RpcResult<v1::BeginResharingResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn get_resharing(&self, _: Request<v1::GetResharingRequest>) -> Reply<v1::GetResharingResponse> {
+    async fn get_resharing(&self, _: Request<v1::GetResharingRequest>) -> RpcResult<v1::GetResharingResponse> {
         Err(Status::unimplemented("fake"))
     }
     async fn consent_to_resharing(
         &self,
         _: Request<v1::ConsentToResharingRequest>,
-    ) -> Reply<v1::ConsentToResharingResponse> {
+    ) -> RpcResult<v1::ConsentToResharingResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn seal_node(&self, _: Request<v1::SealNodeRequest>) -> Reply<v1::SealNodeResponse> {
-        self.answer("SealNode", &[], None)?;
+    async fn seal_node(&self, _: Request<v1::SealNodeRequest>) -> RpcResult<v1::SealNodeResponse> {
+        self.run_script("SealNode", &[], None)?;
         Ok(Response::new(v1::SealNodeResponse {}))
     }
-    async fn seal_all(&self, _: Request<v1::SealAllRequest>) -> Reply<v1::SealAllResponse> {
-        let revision = self.answer("SealAll", &[], None)?;
+    async fn seal_all(&self, _: Request<v1::SealAllRequest>) -> RpcResult<v1::SealAllResponse> {
+        let revision = self.run_script("SealAll", &[], None)?;
         Ok(Response::new(v1::SealAllResponse { seal_epoch: 1, revision }))
     }
 }
 
 #[tonic::async_trait]
-impl cluster_server::Cluster for Fake {
-    async fn get_cluster_status(&self, _: Request<v1::GetClusterStatusRequest>) -> Reply<v1::GetClusterStatusResponse> {
-        let revision = self.answer("GetClusterStatus", &[], None)?;
+impl cluster_server::Cluster for FakeService {
+    async fn get_cluster_status(
+        &self,
+        _: Request<v1::GetClusterStatusRequest>,
+    ) -> RpcResult<v1::GetClusterStatusResponse> {
+        let revision = self.run_script("GetClusterStatus", &[], None)?;
         let me = v1::NodeStatus {
             node: 1,
             reachable: true,
@@ -613,38 +640,45 @@ impl cluster_server::Cluster for Fake {
             leader: 1,
             term: 1,
             revision,
-            nodes: if revision == WITHOUT_MAJORITY { vec![me, lost(2), lost(3)] } else { vec![me] },
+            nodes: if revision == WITHOUT_MAJORITY {
+                vec![me, unreachable_voter(2), unreachable_voter(3)]
+            } else {
+                vec![me]
+            },
             ..Default::default()
         }))
     }
-    type SaveSnapshotStream = Flow<v1::SaveSnapshotResponse>;
-    async fn save_snapshot(&self, _: Request<v1::SaveSnapshotRequest>) -> Reply<Self::SaveSnapshotStream> {
+    type SaveSnapshotStream = ResponseStream<v1::SaveSnapshotResponse>;
+    async fn save_snapshot(&self, _: Request<v1::SaveSnapshotRequest>) -> RpcResult<Self::SaveSnapshotStream> {
         Err(Status::unimplemented("fake"))
     }
     async fn restore_snapshot(
         &self,
         _: Request<Streaming<v1::RestoreSnapshotRequest>>,
-    ) -> Reply<v1::RestoreSnapshotResponse> {
+    ) -> RpcResult<v1::RestoreSnapshotResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn create_join_ticket(&self, _: Request<v1::CreateJoinTicketRequest>) -> Reply<v1::CreateJoinTicketResponse> {
+    async fn create_join_ticket(
+        &self,
+        _: Request<v1::CreateJoinTicketRequest>,
+    ) -> RpcResult<v1::CreateJoinTicketResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn set_member_role(&self, _: Request<v1::SetMemberRoleRequest>) -> Reply<v1::SetMemberRoleResponse> {
+    async fn set_member_role(&self, _: Request<v1::SetMemberRoleRequest>) -> RpcResult<v1::SetMemberRoleResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn retire_member(&self, _: Request<v1::RetireMemberRequest>) -> Reply<v1::RetireMemberResponse> {
+    async fn retire_member(&self, _: Request<v1::RetireMemberRequest>) -> RpcResult<v1::RetireMemberResponse> {
         Err(Status::unimplemented("fake"))
     }
-    async fn transfer_leader(&self, _: Request<v1::TransferLeaderRequest>) -> Reply<v1::TransferLeaderResponse> {
+    async fn transfer_leader(&self, _: Request<v1::TransferLeaderRequest>) -> RpcResult<v1::TransferLeaderResponse> {
         Err(Status::unimplemented("fake"))
     }
 }
 
-type Flow<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
 
 /// The answer to a piece. `None` ends the stream without an error.
-fn passed(piece: Bytes) -> Result<Option<Bytes>, Status> {
+fn echo_piece(piece: Bytes) -> Result<Option<Bytes>, Status> {
     match piece.first() {
         Some(b'!') => Err(Status::failed_precondition("refused: the key is disabled")),
         Some(b'.') => Ok(None),

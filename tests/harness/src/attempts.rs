@@ -1,6 +1,6 @@
 //! A journal of a client's calls, one line per attempt, and the gaps between its successes.
 
-use crate::error::{About, Result};
+use crate::error::{ErrorContext, Result};
 use serde::{Deserialize, Serialize};
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// One call of one client, from request to response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Attempt {
+pub struct CallAttempt {
     /// The name of the key.
     pub what: String,
     /// When the request was sent, in microseconds since 1970.
@@ -32,12 +32,12 @@ pub struct Journal {
 impl Journal {
     /// Creates the file, which must not exist.
     pub fn create(path: &Path) -> Result<Journal> {
-        let file = OpenOptions::new().create_new(true).append(true).open(path).about(path.display())?;
+        let file = OpenOptions::new().create_new(true).append(true).open(path).context(path.display())?;
         Ok(Journal { file })
     }
 
     /// Adds a line.
-    pub fn write(&mut self, attempt: &Attempt) -> Result<()> {
+    pub fn append(&mut self, attempt: &CallAttempt) -> Result<()> {
         let mut line = serde_json::to_vec(attempt)?;
         line.push(b'\n');
         Ok(self.file.write_all(&line)?)
@@ -45,8 +45,8 @@ impl Journal {
 }
 
 /// Reads a file of attempts.
-pub fn read(path: &Path) -> Result<Vec<Attempt>> {
-    let lines = BufReader::new(File::open(path).about(path.display())?).lines();
+pub fn read_journal(path: &Path) -> Result<Vec<CallAttempt>> {
+    let lines = BufReader::new(File::open(path).context(path.display())?).lines();
     lines.map(|line| Ok(serde_json::from_str(&line?)?)).collect()
 }
 
@@ -57,7 +57,7 @@ pub fn now_us() -> u64 {
 }
 
 /// The longest gap between two successes that ends after `from_us`, in milliseconds. `None` if there is no such gap.
-pub fn gap_ms(attempts: &[Attempt], from_us: u64) -> Option<f64> {
+pub fn longest_gap_ms(attempts: &[CallAttempt], from_us: u64) -> Option<f64> {
     let good: Vec<u64> = attempts.iter().filter(|a| a.ok).map(|a| a.answered_us).collect();
     let pairs = good.windows(2).filter(|pair| pair[1] > from_us);
     let longest = pairs.map(|pair| pair[1] - pair[0]).max()?;
@@ -68,15 +68,21 @@ pub fn gap_ms(attempts: &[Attempt], from_us: u64) -> Option<f64> {
 mod tests {
     use super::*;
 
-    fn at(answered_us: u64, ok: bool) -> Attempt {
-        Attempt { what: String::new(), asked_us: answered_us, answered_us, ok, why: String::new(), revision: 0 }
+    fn attempt_at(answered_us: u64, ok: bool) -> CallAttempt {
+        CallAttempt { what: String::new(), asked_us: answered_us, answered_us, ok, why: String::new(), revision: 0 }
     }
 
     #[test]
-    fn a_gap_is_between_successes_and_reaches_past_the_moment() {
-        let attempts = [at(0, true), at(9_000, true), at(10_000, true), at(12_000, false), at(14_000, true)];
-        assert_eq!(gap_ms(&attempts, 11_000), Some(4.0));
-        assert_eq!(gap_ms(&attempts, 0), Some(9.0));
-        assert_eq!(gap_ms(&attempts, 14_000), None);
+    fn longest_gap_is_between_successes_and_ends_after_the_given_time() {
+        let attempts = [
+            attempt_at(0, true),
+            attempt_at(9_000, true),
+            attempt_at(10_000, true),
+            attempt_at(12_000, false),
+            attempt_at(14_000, true),
+        ];
+        assert_eq!(longest_gap_ms(&attempts, 11_000), Some(4.0));
+        assert_eq!(longest_gap_ms(&attempts, 0), Some(9.0));
+        assert_eq!(longest_gap_ms(&attempts, 14_000), None);
     }
 }

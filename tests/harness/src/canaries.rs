@@ -2,28 +2,28 @@
 //! `docs/formats.md`. A test can then search a process for them.
 
 use crate::ceremony::open_share;
-use crate::cluster::{Cluster, THRESHOLD};
-use crate::error::{About, Result};
+use crate::cluster::{ProcessCluster, THRESHOLD};
+use crate::error::{ErrorContext, Result};
 use claviger_core::cluster_config::{ClusterConfig, SignedConfig};
 use claviger_core::codec::{Canonical, Malformed, Reader};
-use claviger_core::custody::key_slot::{KeySlot, Root, SLOTS_MAX, SlotKek, SlotKind};
+use claviger_core::custody::key_slot::{KeySlot, RootKey, SLOTS_MAX, SlotKek, SlotKind};
 use claviger_core::custody::share::{ShareContext, combine};
-use claviger_core::kdf::{self, Ctx, SU_BYTES, label};
+use claviger_core::kdf::{self, KdfContext, SU_BYTES, label};
 use claviger_core::key::KeyRecord;
 use claviger_core::keyring::{KEYS_MAX, Keyring, SlotPublic};
-use claviger_core::material::bucket;
+use claviger_core::material::bucket_index;
 use claviger_core::member_list::Custodians;
 use claviger_core::name::{KeyName, Lineage};
 use claviger_core::record::{RecordKey, Table};
 use claviger_core::secret::Secret32;
-use claviger_core::snapshot::ImageTable;
-use claviger_core::snapshot::file::FileReader;
+use claviger_core::snapshot::SnapshotTable;
+use claviger_core::snapshot::file::SnapshotFileReader;
 use claviger_core::state::split_record;
 use std::collections::BTreeMap;
 use std::path::Path;
 
 /// A secret to search for, and its name.
-pub struct Canary {
+pub struct MemoryCanary {
     /// Its name in `docs/formats.md`.
     pub name: &'static str,
     /// The secret itself.
@@ -31,115 +31,117 @@ pub struct Canary {
 }
 
 /// The unsealing secret U, which no node keeps, and the secrets that an open node holds after it has used a key.
-pub struct Canaries {
+pub struct MemoryCanaries {
     /// A ceremony's host reconstructs it, and holds it only briefly.
-    pub unsealing: Canary,
+    pub unsealing: MemoryCanary,
     /// R, T, B, E, G and the material of the key.
-    pub held: Vec<Canary>,
+    pub held: Vec<MemoryCanary>,
 }
 
 /// Derives the canaries for a node that has used `key`.
-pub fn work_out(cluster: &Cluster, snapshot: &Path, key: &str) -> Result<Canaries> {
-    let records = records(snapshot)?;
-    let (unsealing, root, lineage) = opened(cluster, &records)?;
-    let sealed = value(&records, &RecordKey::only(Table::Keyring))?;
-    let keyring = Keyring::open(&root, &lineage, sealed).about("the keyring does not open")?;
-    let Keys { txn, term, epoch } = keys(&root, &lineage, sealed)?;
+pub fn derive_canaries(cluster: &ProcessCluster, snapshot: &Path, key: &str) -> Result<MemoryCanaries> {
+    let records = read_snapshot_records(snapshot)?;
+    let (unsealing, root, lineage) = unlock_root_key(cluster, &records)?;
+    let sealed = record_value(&records, &RecordKey::singleton(Table::Keyring))?;
+    let keyring = Keyring::open(&root, &lineage, sealed).context("the keyring does not open")?;
+    let KeyringSecrets { txn, term, epoch } = decrypt_keyring(&root, &lineage, sealed)?;
     let read = |place: &RecordKey| -> Result<Vec<u8>> {
-        let opened = keyring.open_record(&lineage, place, value(&records, place)?);
-        Ok(opened.ok().about("a record does not open")?.expose().to_vec())
+        let opened = keyring.open_record(&lineage, place, record_value(&records, place)?);
+        Ok(opened.ok().context("a record does not open")?.expose().to_vec())
     };
-    let name: KeyName = key.parse().about(key)?;
-    let known = KeyRecord::from_bytes(&read(&keyring.key_record(&name))?).about(key)?;
-    let version = known.version(known.primary).about("a key without a version")?;
+    let name: KeyName = key.parse().context(key)?;
+    let known = KeyRecord::from_bytes(&read(&keyring.key_record_key(&name))?).context(key)?;
+    let version = known.version(known.primary).context("a key without a version")?;
 
-    let (buckets, number) = (read(&keyring.buckets_record())?, bucket(&version.material));
+    let (buckets, number) = (read(&keyring.buckets_record_key())?, bucket_index(&version.material));
     let mut head = Reader::new(&buckets);
-    let (_format, j) = (head.u16().about("buckets")?, head.u32().about("buckets")?);
+    let (_format, j) = (head.u16().context("buckets")?, head.u32().context("buckets")?);
     let wrapped = &buckets[6 + number * (32 + SU_BYTES)..][..32 + SU_BYTES];
-    let place = u16::try_from(number).about("a bucket's number")?;
-    let context = Ctx::new().fixed(&lineage.0).u32(j).u16(place);
-    let bucket = kdf::open(&secret(epoch)?, label::BUCKET, &context, wrapped).about("a bucket key does not open")?;
+    let place = u16::try_from(number).context("a bucket's number")?;
+    let context = KdfContext::new().fixed_width(&lineage.0).u32(j).u16(place);
+    let bucket =
+        kdf::open(&to_secret(epoch)?, label::BUCKET, &context, wrapped).context("a bucket key does not open")?;
 
-    let material = read(&keyring.material_record(&known.id, version.number, &version.material))?;
-    let context = Ctx::new().fixed(&keyring.tenant_tag(&name.tenant).0).fixed(&known.id.0).u32(version.number);
+    let material = read(&keyring.material_record_key(&known.id, version.number, &version.material))?;
+    let context =
+        KdfContext::new().fixed_width(&keyring.tenant_tag(&name.tenant).0).fixed_width(&known.id.0).u32(version.number);
     // AES-256-GCM, Encrypt and Decrypt, not exportable, generated by the cluster.
-    let context = context.fixed(&version.material.0).u8(1).u32(0x0C).u8(0).u8(1);
-    let own = secret(array(bucket.expose())?)?;
-    let opened = kdf::open(&own, label::MATERIAL, &context, &material[2..]).about("key material does not open")?;
+    let context = context.fixed_width(&version.material.0).u8(1).u32(0x0C).u8(0).u8(1);
+    let own = to_secret(to_key_array(bucket.expose())?)?;
+    let opened = kdf::open(&own, label::MATERIAL, &context, &material[2..]).context("key material does not open")?;
 
-    let canary = |name, bytes| Canary { name, bytes };
+    let canary = |name, bytes| MemoryCanary { name, bytes };
     let held = vec![
         canary("the root key R", *root.key().expose()),
         canary("the transaction key T", txn),
         canary("the barrier term B", term),
         canary("the epoch key E", epoch),
-        canary("a bucket key G", array(bucket.expose())?),
-        canary("key material", array(opened.expose())?),
+        canary("a bucket key G", to_key_array(bucket.expose())?),
+        canary("key material", to_key_array(opened.expose())?),
     ];
-    Ok(Canaries { unsealing: canary("the unsealing secret U", *unsealing.expose()), held })
+    Ok(MemoryCanaries { unsealing: canary("the unsealing secret U", *unsealing.expose()), held })
 }
 
-type Records = BTreeMap<RecordKey, Vec<u8>>;
+type SnapshotRecords = BTreeMap<RecordKey, Vec<u8>>;
 
-fn records(snapshot: &Path) -> Result<Records> {
-    let mut reader = FileReader::default();
-    let chunks = reader.feed(&std::fs::read(snapshot).about(snapshot.display())?).about("the snapshot")?;
-    let pairs = chunks.into_iter().flat_map(|chunk| chunk.pairs).filter(|pair| pair.table == ImageTable::Records);
+fn read_snapshot_records(snapshot: &Path) -> Result<SnapshotRecords> {
+    let mut reader = SnapshotFileReader::default();
+    let chunks = reader.feed(&std::fs::read(snapshot).context(snapshot.display())?).context("the snapshot")?;
+    let pairs = chunks.into_iter().flat_map(|chunk| chunk.pairs).filter(|pair| pair.table == SnapshotTable::Records);
     let record =
         |(key, stored): (Vec<u8>, Vec<u8>)| Ok((RecordKey::from_bytes(&key)?, split_record(&stored)?.1.to_vec()));
-    let all = pairs.map(|pair| record((pair.key, pair.value))).collect::<Result<Records, Malformed>>();
-    all.about("the snapshot's records")
+    let all = pairs.map(|pair| record((pair.key, pair.value))).collect::<Result<SnapshotRecords, Malformed>>();
+    all.context("the snapshot's records")
 }
 
-fn value<'a>(records: &'a Records, place: &RecordKey) -> Result<&'a [u8]> {
-    records.get(place).map(Vec::as_slice).about(format!("no record at {place:?}"))
+fn record_value<'a>(records: &'a SnapshotRecords, place: &RecordKey) -> Result<&'a [u8]> {
+    records.get(place).map(Vec::as_slice).context(format!("no record at {place:?}"))
 }
 
 /// Combines three custodians' shares, and returns U, R and the lineage.
-fn opened(cluster: &Cluster, records: &Records) -> Result<(Secret32, Root, Lineage)> {
+fn unlock_root_key(cluster: &ProcessCluster, records: &SnapshotRecords) -> Result<(Secret32, RootKey, Lineage)> {
     let of = |table| records.iter().filter(move |(key, _)| key.table == table).map(|(_, value)| value);
-    let newest = of(Table::ClusterConfig).next_back().about("no cluster config")?;
+    let newest = of(Table::ClusterConfig).next_back().context("no cluster config")?;
     let ClusterConfig { lineage, root_commitment, .. } =
-        SignedConfig::from_bytes(newest).about("the newest cluster config")?.header;
-    let custodians =
-        Custodians::from_bytes(value(records, &RecordKey::only(Table::Custodians))?).about("custodians")?;
-    let context = ShareContext::of(lineage, &custodians).about("the sharing")?;
-    let come = cluster.custodians.iter().take(THRESHOLD);
-    let shares = come.map(|who| open_share(who, &cluster.share(who))).collect::<Result<Vec<_>>>()?;
-    let unsealing = combine(&shares, &context, &custodians.holders).about("the shares")?;
+        SignedConfig::from_bytes(newest).context("the newest cluster config")?.config;
+    let custodians = Custodians::from_bytes(record_value(records, &RecordKey::singleton(Table::Custodians))?)
+        .context("custodians")?;
+    let context = ShareContext::from_custodians(lineage, &custodians).context("the sharing")?;
+    let present = cluster.custodians.iter().take(THRESHOLD);
+    let shares = present.map(|who| open_share(who, &cluster.share_path(who))).collect::<Result<Vec<_>>>()?;
+    let unsealing = combine(&shares, &context, &custodians.holders).context("the shares")?;
     let slots = of(Table::Slot).map(|value| KeySlot::from_bytes(value)).collect::<Result<Vec<_>, _>>();
-    let slots = slots.about("the slots")?;
+    let slots = slots.context("the slots")?;
     let slot =
-        slots.iter().find(|slot| matches!(slot.kind, SlotKind::Custodians { .. })).about("no custodians' slot")?;
-    let slot_kek = SlotKek::custodians(&unsealing, &context, slot.number);
-    let root = slot.unlock(&slot_kek, &lineage, &root_commitment).about("the slot does not open")?;
+        slots.iter().find(|slot| matches!(slot.kind, SlotKind::Custodians { .. })).context("no custodians' slot")?;
+    let slot_kek = SlotKek::from_unsealing_secret(&unsealing, &context, slot.number);
+    let root = slot.unlock(&slot_kek, &lineage, &root_commitment).context("the slot does not open")?;
     Ok((unsealing, root, lineage))
 }
 
 /// The keys that `Keyring` does not expose.
-struct Keys {
+struct KeyringSecrets {
     txn: [u8; 32],
     /// The newest of each series.
     term: [u8; 32],
     epoch: [u8; 32],
 }
 
-fn keys(root: &Root, lineage: &Lineage, sealed: &[u8]) -> Result<Keys> {
-    let context = Ctx::new().fixed(&lineage.0).u32(root.number());
+fn decrypt_keyring(root: &RootKey, lineage: &Lineage, sealed: &[u8]) -> Result<KeyringSecrets> {
+    let context = KdfContext::new().fixed_width(&lineage.0).u32(root.number());
     let key = kdf::derive(root.key(), label::KEYRING_KEY, &context);
-    let plaintext = kdf::open(&key, label::KEYRING, &context, &sealed[6..]).about("the keyring does not open")?;
+    let plaintext = kdf::open(&key, label::KEYRING, &context, &sealed[6..]).context("the keyring does not open")?;
     let mut reader = Reader::new(plaintext.expose());
-    parsed(&mut reader).about("the keyring")
+    parse_keyring(&mut reader).context("the keyring")
 }
 
-fn parsed(r: &mut Reader<'_>) -> Result<Keys, Malformed> {
+fn parse_keyring(r: &mut Reader<'_>) -> Result<KeyringSecrets, Malformed> {
     let (_format, _number, txn) = (r.u16()?, r.u32()?, r.array()?);
     let _slots: Vec<SlotPublic> = r.list(SLOTS_MAX)?;
-    Ok(Keys { txn, term: newest(r)?, epoch: newest(r)? })
+    Ok(KeyringSecrets { txn, term: read_newest_key(r)?, epoch: read_newest_key(r)? })
 }
 
-fn newest(r: &mut Reader<'_>) -> Result<[u8; 32], Malformed> {
+fn read_newest_key(r: &mut Reader<'_>) -> Result<[u8; 32], Malformed> {
     let mut last = Err(Malformed::Short);
     for _ in 0..(r.u32()? as usize).min(KEYS_MAX) {
         let _number = r.u32()?;
@@ -148,10 +150,10 @@ fn newest(r: &mut Reader<'_>) -> Result<[u8; 32], Malformed> {
     last
 }
 
-fn secret(bytes: [u8; 32]) -> Result<Secret32> {
-    Secret32::copy_from(&bytes).about("32 bytes")
+fn to_secret(bytes: [u8; 32]) -> Result<Secret32> {
+    Secret32::copy_from(&bytes).context("32 bytes")
 }
 
-fn array(bytes: &[u8]) -> Result<[u8; 32]> {
-    bytes.try_into().about("a key of 32 bytes")
+fn to_key_array(bytes: &[u8]) -> Result<[u8; 32]> {
+    bytes.try_into().context("a key of 32 bytes")
 }

@@ -1,15 +1,15 @@
 //! Faulty disks: a shim that makes syncs or writes fail on demand, and a small file system that can be filled.
 
-use crate::error::{About, Result};
+use crate::error::{ErrorContext, Result};
 use crate::folder::Folder;
-use crate::node::Node;
+use crate::node::NodeProcess;
 use crate::pki::path;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// How a disk fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum DiskFault {
     /// Every sync fails with EIO.
     SyncFails,
     /// Every write fails with ENOSPC.
@@ -17,47 +17,47 @@ pub enum Fault {
 }
 
 /// A disk that works until it is told to fail.
-pub struct BadDisk {
+pub struct FaultyDisk {
     flag: PathBuf,
 }
 
-impl BadDisk {
+impl FaultyDisk {
     /// Installs the shim for a node that is not running yet. Compiles it with the system's C compiler.
-    pub fn under(node: &mut Node, folder: &Folder, shim: &Path, fault: Fault) -> Result<BadDisk> {
-        let source = std::fs::read_to_string(shim).about(shim.display())?;
-        let library = compile(folder, "shim", &source)?;
+    pub fn install(node: &mut NodeProcess, folder: &Folder, shim: &Path, fault: DiskFault) -> Result<FaultyDisk> {
+        let source = std::fs::read_to_string(shim).context(shim.display())?;
+        let library = compile_preload_library(folder, "shim", &source)?;
         let (variable, flag) = match fault {
-            Fault::SyncFails => ("CLAVIGER_SHIM_EIO", folder.join("sync-fails")),
-            Fault::Full => ("CLAVIGER_SHIM_ENOSPC", folder.join("disk-full")),
+            DiskFault::SyncFails => ("CLAVIGER_SHIM_EIO", folder.join("sync-fails")),
+            DiskFault::Full => ("CLAVIGER_SHIM_ENOSPC", folder.join("disk-full")),
         };
         node.environment.push(("LD_PRELOAD".into(), library));
         node.environment.push((variable.into(), path(&flag).into()));
-        Ok(BadDisk { flag })
+        Ok(FaultyDisk { flag })
     }
 
     /// Makes the disk fail from now on.
     pub fn fail(&self) -> Result<()> {
-        std::fs::write(&self.flag, b"").about("flag")
+        std::fs::write(&self.flag, b"").context("flag")
     }
 
     /// Makes the disk work again.
-    pub fn mend(&self) -> Result<()> {
-        std::fs::remove_file(&self.flag).about("flag")
+    pub fn repair(&self) -> Result<()> {
+        std::fs::remove_file(&self.flag).context("flag")
     }
 }
 
 /// Compiles a library for LD_PRELOAD with the system's C compiler. Returns its path.
-pub fn compile(folder: &Folder, name: &str, source: &str) -> Result<String> {
-    compile_with(folder, name, source, "-ldl")
+pub fn compile_preload_library(folder: &Folder, name: &str, source: &str) -> Result<String> {
+    compile_shared_library(folder, name, source, "-ldl")
 }
 
 /// Compiles a shared library, and links it as `link` says.
-pub fn compile_with(folder: &Folder, name: &str, source: &str, link: &str) -> Result<String> {
+pub fn compile_shared_library(folder: &Folder, name: &str, source: &str, link: &str) -> Result<String> {
     let (text, library) = (folder.join(format!("{name}.c")), folder.join(format!("{name}.so")));
-    std::fs::write(&text, source).about(text.display())?;
+    std::fs::write(&text, source).context(text.display())?;
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "-O1", "-o", path(&library), path(&text), link]);
-    compiler.status().about("cc")?.success().then_some(()).about(format!("{name}.c does not compile"))?;
+    compiler.status().context("cc")?.success().then_some(()).context(format!("{name}.c does not compile"))?;
     Ok(path(&library).to_owned())
 }
 
@@ -85,7 +85,7 @@ impl SmallDisk {
     /// Fills the remaining space.
     pub fn fill(&self) -> Result<()> {
         use std::io::Write;
-        let mut ballast = std::fs::File::create(self.ballast()).about("ballast")?;
+        let mut ballast = std::fs::File::create(self.ballast_path()).context("ballast")?;
         let block = [0; 4096];
         // Write until the disk is full.
         while ballast.write_all(&block).is_ok() {}
@@ -93,11 +93,11 @@ impl SmallDisk {
     }
 
     /// Frees the space that `fill` took.
-    pub fn free(&self) -> Result<()> {
-        std::fs::remove_file(self.ballast()).about("ballast")
+    pub fn free_space(&self) -> Result<()> {
+        std::fs::remove_file(self.ballast_path()).context("ballast")
     }
 
-    fn ballast(&self) -> PathBuf {
+    fn ballast_path(&self) -> PathBuf {
         self.point.join("ballast")
     }
 }

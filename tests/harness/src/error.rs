@@ -11,8 +11,8 @@ pub type Result<T, E = HarnessError> = std::result::Result<T, E>;
 
 impl HarnessError {
     /// An error with this message.
-    pub fn new(what: impl Into<String>) -> Self {
-        HarnessError(what.into())
+    pub fn new(message: impl Into<String>) -> Self {
+        HarnessError(message.into())
     }
 }
 
@@ -36,19 +36,19 @@ macro_rules! from {
 from!(std::io::Error, serde_json::Error, tonic::Status, tonic::transport::Error, rcgen::Error, claviger_client::Error);
 
 /// Adds context to an error, or turns `None` into an error.
-pub trait About<T> {
+pub trait ErrorContext<T> {
     /// Prefixes the error message with `what`.
-    fn about(self, what: impl fmt::Display) -> Result<T>;
+    fn context(self, what: impl fmt::Display) -> Result<T>;
 }
 
-impl<T, E: fmt::Display> About<T> for Result<T, E> {
-    fn about(self, what: impl fmt::Display) -> Result<T> {
+impl<T, E: fmt::Display> ErrorContext<T> for Result<T, E> {
+    fn context(self, what: impl fmt::Display) -> Result<T> {
         self.map_err(|e| HarnessError(format!("{what}: {e}")))
     }
 }
 
-impl<T> About<T> for Option<T> {
-    fn about(self, what: impl fmt::Display) -> Result<T> {
+impl<T> ErrorContext<T> for Option<T> {
+    fn context(self, what: impl fmt::Display) -> Result<T> {
         self.ok_or_else(|| HarnessError(what.to_string()))
     }
 }

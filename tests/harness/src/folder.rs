@@ -4,7 +4,7 @@
 //! The cleanup process is a shell that waits on a pipe. When the owner exits, even by SIGKILL, the pipe closes, and the
 //! shell kills exactly the processes listed under `pids/`. If it reads `keep`, it leaves everything in place.
 
-use crate::error::{About, Result};
+use crate::error::{ErrorContext, Result};
 use std::fs;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
-const GUARDIAN: &str = r#"
+const CLEANUP_SCRIPT: &str = r#"
 read -r word
 [ "$word" = keep ] && exit 0
 for pid in "$1"/pids/*; do [ -e "$pid" ] && kill -9 "${pid##*/}" 2>/dev/null; done
@@ -23,7 +23,7 @@ rm -rf "$1"
 /// A temporary folder. Dropping it kills the processes started in it, and removes it.
 pub struct Folder {
     path: PathBuf,
-    guardian: Mutex<Child>,
+    cleanup: Mutex<Child>,
 }
 
 impl Folder {
@@ -32,17 +32,17 @@ impl Folder {
         let path = tempfile::Builder::new()
             .prefix(&format!("claviger-{purpose}-"))
             .tempdir()
-            .about("temporary folder")?
+            .context("temporary folder")?
             .keep();
         for inner in ["pids", "mounts", "logs"] {
-            fs::create_dir(path.join(inner)).about(inner)?;
+            fs::create_dir(path.join(inner)).context(inner)?;
         }
         let mut shell = Command::new("sh");
-        shell.args(["-c", GUARDIAN, "guardian"]).arg(&path);
+        shell.args(["-c", CLEANUP_SCRIPT, "guardian"]).arg(&path);
         // Its own process group keeps Ctrl-C from killing the cleanup process before it is done.
         shell.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        let guardian = Mutex::new(shell.spawn().about("sh")?);
-        Ok(Folder { path, guardian })
+        let cleanup = Mutex::new(shell.spawn().context("sh")?);
+        Ok(Folder { path, cleanup })
     }
 
     /// Where it is.
@@ -57,9 +57,9 @@ impl Folder {
 
     /// Keeps the folder and its processes, even after the owner exits.
     pub fn keep(&self) -> Result<()> {
-        let mut guardian = self.guardian.lock().expect("the lock is not poisoned");
-        if let Some(mut words) = guardian.stdin.take() {
-            words.write_all(b"keep\n")?;
+        let mut cleanup = self.cleanup.lock().expect("the lock is not poisoned");
+        if let Some(mut stdin) = cleanup.stdin.take() {
+            stdin.write_all(b"keep\n")?;
         }
         Ok(())
     }
@@ -67,10 +67,10 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        let Ok(mut guardian) = self.guardian.lock() else { return };
-        drop(guardian.stdin.take());
+        let Ok(mut cleanup) = self.cleanup.lock() else { return };
+        drop(cleanup.stdin.take());
         // Wait for the cleanup to finish. Its exit status does not matter.
-        guardian.wait().ok();
+        cleanup.wait().ok();
     }
 }
 
@@ -82,11 +82,11 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn what_runs_in_a_folder_ends_with_it() {
+    fn dropping_a_folder_kills_its_processes() {
         let folder = Folder::new("guard").unwrap();
         let mut process = Process::start(&folder, "idle", Command::new("sleep").arg("600")).unwrap();
         let path = folder.path().to_owned();
-        assert!(process.ended().unwrap().is_none());
+        assert!(process.exit_status().unwrap().is_none());
         drop(folder);
         assert!(!path.exists());
         // The signal is sent by now, but the process ends only when it next gets a processor.

@@ -1,9 +1,9 @@
 //! Clients that keep calling during faults. Each records its attempts in a journal.
 
-use crate::attempts::{Attempt, Journal, now_us};
-use crate::cluster::{Cluster, SETTLED_WITHIN};
-use crate::error::{About, HarnessError, Result};
-use crate::pki::Credentials;
+use crate::attempts::{CallAttempt, Journal, now_us};
+use crate::cluster::{ProcessCluster, SETTLED_WITHIN};
+use crate::error::{ErrorContext, HarnessError, Result};
+use crate::pki::TestCredentials;
 use crate::process::LOOK_EVERY;
 use claviger_client::{Client, Config, Error, Files, v1};
 use std::collections::BTreeSet;
@@ -15,22 +15,22 @@ use std::time::Instant;
 use tokio::task::JoinHandle;
 
 /// A client that knows all nodes, as an application would create it.
-pub fn client(cluster: &Cluster, who: &Credentials) -> Result<Client> {
+pub fn new_client(cluster: &ProcessCluster, who: &TestCredentials) -> Result<Client> {
     let all: Vec<_> = cluster.nodes.iter().map(|node| node.id()).collect();
-    client_of(cluster, &all, who)
+    new_client_for_nodes(cluster, &all, who)
 }
 
 /// A client that knows only these nodes.
-pub fn client_of(cluster: &Cluster, nodes: &[u64], who: &Credentials) -> Result<Client> {
+pub fn new_client_for_nodes(cluster: &ProcessCluster, nodes: &[u64], who: &TestCredentials) -> Result<Client> {
     let known = nodes.iter().map(|id| Ok(cluster.node(*id)?.address().to_string()));
     let addresses = known.collect::<Result<Vec<_>>>()?;
-    let files = Files { ca: cluster.callers.cert(), cert: who.cert.clone(), key: who.key.clone() };
-    let endpoints = addresses.join(",").parse().about("addresses")?;
-    Client::new(&Config::new(endpoints, files)).about("client")
+    let files = Files { ca: cluster.callers.cert_path(), cert: who.cert.clone(), key: who.key.clone() };
+    let endpoints = addresses.join(",").parse().context("addresses")?;
+    Client::new(&Config::new(endpoints, files)).context("client")
 }
 
 /// A client that makes calls in a loop.
-pub struct Worker {
+pub struct LoadWorker {
     /// The file that records its attempts.
     pub journal: PathBuf,
     stop: Arc<AtomicBool>,
@@ -38,14 +38,14 @@ pub struct Worker {
     task: JoinHandle<Result<()>>,
 }
 
-impl Worker {
+impl LoadWorker {
     /// Successes so far.
     pub fn successes(&self) -> u64 {
         self.done.load(Ordering::Acquire)
     }
 
     /// Waits for `count` more successes. The timeout restarts with each success, so a slow machine does not fail it.
-    pub async fn more(&self, count: u64) -> Result<()> {
+    pub async fn wait_for_successes(&self, count: u64) -> Result<()> {
         let (mut seen, mut seen_at) = (self.successes(), Instant::now());
         let wanted = seen + count;
         while self.successes() < wanted {
@@ -66,15 +66,15 @@ impl Worker {
     /// Waits for the current attempt, stops, and returns the journal's path.
     pub async fn stop(self) -> Result<PathBuf> {
         self.stop.store(true, Ordering::Release);
-        self.task.await.about("client task")??;
+        self.task.await.context("client task")??;
         Ok(self.journal)
     }
 }
 
 /// Spawns a worker that encrypts with one key in a loop.
-pub fn keep_encrypting(client: Client, key: &str, journal: &Path) -> Result<Worker> {
+pub fn spawn_encrypt_worker(client: Client, key: &str, journal: &Path) -> Result<LoadWorker> {
     let key = key.to_owned();
-    keep(journal, move |number| {
+    spawn_worker(journal, move |number| {
         let (client, key) = (client.clone(), key.clone());
         let plaintext = format!("message {number}").into_bytes();
         (key.clone(), async move { client.encrypt(&key, plaintext, &[]).await.map(|sealed| sealed.revision) })
@@ -82,17 +82,17 @@ pub fn keep_encrypting(client: Client, key: &str, journal: &Path) -> Result<Work
 }
 
 /// Spawns a worker that creates keys one after the other: `{prefix}1`, `{prefix}2`.
-pub fn keep_creating(client: Client, prefix: &str, journal: &Path) -> Result<Worker> {
+pub fn spawn_create_key_worker(client: Client, prefix: &str, journal: &Path) -> Result<LoadWorker> {
     let prefix = prefix.to_owned();
-    keep(journal, move |number| {
+    spawn_worker(journal, move |number| {
         let (client, name) = (client.clone(), format!("{prefix}{number}"));
-        let ask = v1::CreateKeyRequest { name: name.clone(), ..Default::default() };
-        (name, async move { client.create_key(ask).await.map(|made| made.revision) })
+        let request = v1::CreateKeyRequest { name: name.clone(), ..Default::default() };
+        (name, async move { client.create_key(request).await.map(|made| made.revision) })
     })
 }
 
 /// Spawns a worker that repeats `call`. `call` returns the key's name, and a future for the response's revision.
-fn keep<Called>(journal: &Path, call: impl Fn(u64) -> (String, Called) + Send + 'static) -> Result<Worker>
+fn spawn_worker<Called>(journal: &Path, call: impl Fn(u64) -> (String, Called) + Send + 'static) -> Result<LoadWorker>
 where
     Called: Future<Output = Result<u64, Error>> + Send + 'static,
 {
@@ -103,8 +103,8 @@ where
         let mut number = 0;
         while !ended.load(Ordering::Acquire) {
             number += 1;
-            let attempt = tried(call(number)).await;
-            lines.write(&attempt)?;
+            let attempt = run_attempt(call(number)).await;
+            lines.append(&attempt)?;
             counted.fetch_add(u64::from(attempt.ok), Ordering::AcqRel);
             if !attempt.ok {
                 tokio::time::sleep(LOOK_EVERY).await;
@@ -112,30 +112,30 @@ where
         }
         Ok(())
     });
-    Ok(Worker { journal: journal.to_owned(), stop, done, task })
+    Ok(LoadWorker { journal: journal.to_owned(), stop, done, task })
 }
 
-async fn tried<Called: Future<Output = Result<u64, Error>>>((what, called): (String, Called)) -> Attempt {
+async fn run_attempt<Called: Future<Output = Result<u64, Error>>>((what, called): (String, Called)) -> CallAttempt {
     let asked_us = now_us();
     let answer = called.await;
     let answered_us = now_us();
     match answer {
-        Ok(revision) => Attempt { what, asked_us, answered_us, ok: true, why: String::new(), revision },
-        Err(error) => Attempt { what, asked_us, answered_us, ok: false, why: error.to_string(), revision: 0 },
+        Ok(revision) => CallAttempt { what, asked_us, answered_us, ok: true, why: String::new(), revision },
+        Err(error) => CallAttempt { what, asked_us, answered_us, ok: false, why: error.to_string(), revision: 0 },
     }
 }
 
 /// Lists the names of all keys of the tenant `default`, as the administrator.
-pub async fn all_keys(cluster: &Cluster) -> Result<BTreeSet<String>> {
-    let client = client(cluster, &cluster.administrator)?;
-    let mut ask = v1::ListKeysRequest { parent: "tenants/default".into(), page_size: 256, ..Default::default() };
+pub async fn list_all_keys(cluster: &ProcessCluster) -> Result<BTreeSet<String>> {
+    let client = new_client(cluster, &cluster.administrator)?;
+    let mut request = v1::ListKeysRequest { parent: "tenants/default".into(), page_size: 256, ..Default::default() };
     let mut names = BTreeSet::new();
     loop {
-        let page = client.list_keys(ask.clone()).await.about("list of keys")?;
+        let page = client.list_keys(request.clone()).await.context("list of keys")?;
         names.extend(page.keys.into_iter().map(|key| key.name));
         if page.next_page_token.is_empty() {
             return Ok(names);
         }
-        ask.page_token = page.next_page_token;
+        request.page_token = page.next_page_token;
     }
 }

@@ -1,6 +1,6 @@
 //! Measures a process's memory, and searches it as root.
 
-use crate::error::{About, Result};
+use crate::error::{ErrorContext, Result};
 use memchr::memmem;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -10,20 +10,20 @@ const PIECE_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4_096;
 
 /// Searches the writable memory of a process. Returns one list of addresses for each value in `wanted`.
-pub fn search(pid: u32, wanted: &[[u8; 32]]) -> Result<Vec<Vec<u64>>> {
-    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).about("the process' maps")?;
-    let memory = File::open(format!("/proc/{pid}/mem")).about("the process' memory: only root reads it")?;
+pub fn search_memory(pid: u32, wanted: &[[u8; 32]]) -> Result<Vec<Vec<u64>>> {
+    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).context("the process' maps")?;
+    let memory = File::open(format!("/proc/{pid}/mem")).context("the process' memory: only root reads it")?;
     let (mut found, mut read) = (vec![Vec::new(); wanted.len()], 0);
-    for (start, end) in maps.lines().filter_map(writable) {
+    for (start, end) in maps.lines().filter_map(parse_writable_range) {
         read += search_range(&memory, (start, end), wanted, &mut found);
     }
-    (read > 0).then_some(found).about("nothing of the process' memory could be read")
+    (read > 0).then_some(found).context("nothing of the process' memory could be read")
 }
 
 /// The address range in a line of `maps` ("7f00-7f10 rw-p ..."), if it is writable.
-fn writable(line: &str) -> Option<(u64, u64)> {
-    let mut words = line.split_whitespace();
-    let (range, rights) = (words.next()?, words.next()?);
+fn parse_writable_range(line: &str) -> Option<(u64, u64)> {
+    let mut fields = line.split_whitespace();
+    let (range, rights) = (fields.next()?, fields.next()?);
     let (start, end) = range.split_once('-')?;
     let range = (u64::from_str_radix(start, 16).ok()?, u64::from_str_radix(end, 16).ok()?);
     rights.starts_with("rw").then_some(range)
@@ -35,8 +35,8 @@ fn search_range(memory: &File, (start, end): (u64, u64), wanted: &[[u8; 32]], fo
     let (mut at, mut read, mut piece) = (start, 0, vec![0; PIECE_BYTES]);
     while at < end {
         let length = PIECE_BYTES.min((end - at) as usize);
-        read += fill(memory, at, &mut piece[..length]);
-        look(&piece[..length], at, wanted, found);
+        read += read_piece(memory, at, &mut piece[..length]);
+        search_piece(&piece[..length], at, wanted, found);
         at += if length == PIECE_BYTES { (PIECE_BYTES - 31) as u64 } else { length as u64 };
     }
     read
@@ -44,7 +44,7 @@ fn search_range(memory: &File, (start, end): (u64, u64), wanted: &[[u8; 32]], fo
 
 /// Reads a piece. If that fails, reads it page by page, and fills unreadable pages with zeroes. Returns how many bytes
 /// were read.
-fn fill(memory: &File, at: u64, piece: &mut [u8]) -> usize {
+fn read_piece(memory: &File, at: u64, piece: &mut [u8]) -> usize {
     if memory.read_exact_at(piece, at).is_ok() {
         return piece.len();
     }
@@ -58,7 +58,7 @@ fn fill(memory: &File, at: u64, piece: &mut [u8]) -> usize {
     read
 }
 
-fn look(piece: &[u8], base: u64, wanted: &[[u8; 32]], found: &mut [Vec<u64>]) {
+fn search_piece(piece: &[u8], base: u64, wanted: &[[u8; 32]], found: &mut [Vec<u64>]) {
     for (one, places) in wanted.iter().zip(found) {
         places.extend(memmem::find_iter(piece, one).map(|at| base + at as u64));
     }
@@ -66,8 +66,8 @@ fn look(piece: &[u8], base: u64, wanted: &[[u8; 32]], found: &mut [Vec<u64>]) {
 
 /// Resident memory of a process, in bytes (proc(5), `VmRSS` of `status`).
 pub fn resident_bytes(pid: u32) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).about("memory")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).about("memory")?;
-    let kib: u64 = line.trim().strip_suffix(" kB").about("memory")?.parse().about("memory")?;
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).context("memory")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("memory")?;
+    let kib: u64 = line.trim().strip_suffix(" kB").context("memory")?.parse().context("memory")?;
     Ok(kib << 10)
 }

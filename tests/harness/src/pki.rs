@@ -1,6 +1,6 @@
 //! Certificates, created with the command line as a new user would.
 
-use crate::error::{About, Result};
+use crate::error::{ErrorContext, Result};
 use crate::tool::Tool;
 use std::path::{Path, PathBuf};
 
@@ -9,63 +9,63 @@ pub const DOMAIN: &str = "example.org";
 
 /// A certificate and its key, in two files.
 #[derive(Clone, Debug)]
-pub struct Credentials {
+pub struct TestCredentials {
     /// The certificate, PEM.
     pub cert: PathBuf,
     /// Its private key, PEM.
     pub key: PathBuf,
 }
 
-impl Credentials {
+impl TestCredentials {
     /// The certificate's text.
     pub fn read_cert(&self) -> Result<String> {
-        std::fs::read_to_string(&self.cert).about(self.cert.display())
+        std::fs::read_to_string(&self.cert).context(self.cert.display())
     }
 
     /// The key's text.
     pub fn read_key(&self) -> Result<String> {
-        std::fs::read_to_string(&self.key).about(self.key.display())
+        std::fs::read_to_string(&self.key).context(self.key.display())
     }
 }
 
 /// A certificate authority in a folder of its own.
 #[derive(Clone)]
-pub struct Authority {
+pub struct CertificateAuthority {
     folder: PathBuf,
     tool: Tool,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates an authority in `folder`.
-    pub fn create(tool: &Tool, folder: PathBuf) -> Result<Authority> {
+    pub fn create(tool: &Tool, folder: PathBuf) -> Result<CertificateAuthority> {
         tool.must(&["cert", "create-ca", "--out", path(&folder)])?;
-        Ok(Authority { folder, tool: tool.clone() })
+        Ok(CertificateAuthority { folder, tool: tool.clone() })
     }
 
     /// The path of its certificate.
-    pub fn cert(&self) -> PathBuf {
+    pub fn cert_path(&self) -> PathBuf {
         self.folder.join("ca.crt")
     }
 
     /// The path of its private key.
-    pub fn key(&self) -> PathBuf {
+    pub fn key_path(&self) -> PathBuf {
         self.folder.join("ca.key")
     }
 
     /// Issues a certificate for `spiffe://example.org/claviger/{kind}/{name}`.
-    pub fn issue(&self, kind: &str, name: &str) -> Result<Credentials> {
-        let (uri, prefix) = (uri(kind, name), self.folder.join(format!("{kind}-{name}")));
+    pub fn issue(&self, kind: &str, name: &str) -> Result<TestCredentials> {
+        let (uri, prefix) = (identity_uri(kind, name), self.folder.join(format!("{kind}-{name}")));
         let mut arguments = vec!["cert", "issue", "--ca", path(&self.folder), "--uri", &uri, "--out", path(&prefix)];
         if kind == "node" {
             arguments.extend(["--ip", "127.0.0.1"]);
         }
         self.tool.must(&arguments)?;
-        Ok(Credentials { cert: prefix.with_extension("crt"), key: prefix.with_extension("key") })
+        Ok(TestCredentials { cert: prefix.with_extension("crt"), key: prefix.with_extension("key") })
     }
 }
 
 /// The SPIFFE URI of an identity.
-pub fn uri(kind: &str, name: &str) -> String {
+pub fn identity_uri(kind: &str, name: &str) -> String {
     format!("spiffe://{DOMAIN}/claviger/{kind}/{name}")
 }
 

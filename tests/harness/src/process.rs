@@ -1,6 +1,6 @@
 //! A child process with a log file, which can be signalled by its id and waited for.
 
-use crate::error::{About, HarnessError, Result};
+use crate::error::{ErrorContext, HarnessError, Result};
 use crate::folder::Folder;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File, OpenOptions};
@@ -15,7 +15,7 @@ pub const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// A process that is running or has exited. Dropping it does not kill it: its folder's cleanup process does that.
 pub struct Process {
     child: Child,
-    mark: PathBuf,
+    pid_file: PathBuf,
     log: PathBuf,
 }
 
@@ -23,12 +23,12 @@ impl Process {
     /// Starts the process, and appends its standard output and error to `logs/{name}.log` in the folder.
     pub fn start(folder: &Folder, name: &str, command: &mut Command) -> Result<Process> {
         let log = folder.join(format!("logs/{name}.log"));
-        let file = OpenOptions::new().create(true).append(true).open(&log).about(log.display())?;
+        let file = OpenOptions::new().create(true).append(true).open(&log).context(log.display())?;
         command.process_group(0).stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
-        let child = command.spawn().about(command.get_program().display())?;
-        let mark = folder.join(format!("pids/{}", child.id()));
-        File::create(&mark).about(mark.display())?;
-        Ok(Process { child, mark, log })
+        let child = command.spawn().context(command.get_program().display())?;
+        let pid_file = folder.join(format!("pids/{}", child.id()));
+        File::create(&pid_file).context(pid_file.display())?;
+        Ok(Process { child, pid_file, log })
     }
 
     /// Its process id.
@@ -42,25 +42,25 @@ impl Process {
     }
 
     /// Its exit status, if it has exited.
-    pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
+    pub fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
         let ended = self.child.try_wait()?;
         if ended.is_some() {
-            fs::remove_file(&self.mark).ok();
+            fs::remove_file(&self.pid_file).ok();
         }
         Ok(ended)
     }
 
     /// Sends SIGKILL, and waits until the process is gone.
     pub fn kill(&mut self) -> Result<ExitStatus> {
-        self.signal(Signal::KILL)?;
+        self.send_signal(Signal::KILL)?;
         let ended = self.child.wait()?;
-        fs::remove_file(&self.mark).ok();
+        fs::remove_file(&self.pid_file).ok();
         Ok(ended)
     }
 
     /// Sends SIGTERM, and waits for a graceful exit.
     pub fn stop(&mut self, within: Duration) -> Result<ExitStatus> {
-        self.signal(Signal::TERM)?;
+        self.send_signal(Signal::TERM)?;
         self.wait(within)
     }
 
@@ -68,7 +68,7 @@ impl Process {
     pub fn wait(&mut self, within: Duration) -> Result<ExitStatus> {
         let started = Instant::now();
         while started.elapsed() < within {
-            if let Some(ended) = self.ended()? {
+            if let Some(ended) = self.exit_status()? {
                 return Ok(ended);
             }
             std::thread::sleep(LOOK_EVERY);
@@ -76,16 +76,16 @@ impl Process {
         Err(HarnessError::new(format!("process {} still runs after {within:?}", self.pid())))
     }
 
-    fn signal(&mut self, signal: Signal) -> Result<()> {
-        if self.ended()?.is_some() {
+    fn send_signal(&mut self, signal: Signal) -> Result<()> {
+        if self.exit_status()?.is_some() {
             return Ok(());
         }
-        kill(self.pid(), signal)
+        send_signal(self.pid(), signal)
     }
 }
 
 /// Sends a signal to one process, by its id.
-pub fn kill(pid: u32, signal: Signal) -> Result<()> {
-    let id = i32::try_from(pid).ok().and_then(Pid::from_raw).about("no process id")?;
-    kill_process(id, signal).about(format!("signal to {pid}"))
+pub fn send_signal(pid: u32, signal: Signal) -> Result<()> {
+    let id = i32::try_from(pid).ok().and_then(Pid::from_raw).context("no process id")?;
+    kill_process(id, signal).context(format!("signal to {pid}"))
 }

@@ -1,6 +1,6 @@
 //! A third-party S3 server on loopback: moto, which `make setup` installs from PyPI.
 
-use crate::error::{About, HarnessError, Result};
+use crate::error::{ErrorContext, HarnessError, Result};
 use crate::folder::Folder;
 use crate::ports;
 use crate::process::{LOOK_EVERY, Process};
@@ -13,23 +13,23 @@ use std::time::{Duration, Instant};
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// An empty bucket, and the server that has it.
-pub struct Bucket {
+pub struct S3Bucket {
     address: SocketAddrV4,
     process: Process,
 }
 
-impl Bucket {
+impl S3Bucket {
     /// Starts the server and makes the bucket.
-    pub fn start(folder: &Folder) -> Result<Bucket> {
+    pub fn start(folder: &Folder) -> Result<S3Bucket> {
         let moto = binary("claviger-backup")?.with_file_name("../tools/moto");
-        moto.is_dir().then_some(()).about(format!("{} is missing; run `make setup` first", moto.display()))?;
+        moto.is_dir().then_some(()).context(format!("{} is missing; run `make setup` first", moto.display()))?;
         let address = ports::free()?;
         let mut command = Command::new("/usr/bin/python3");
         command.args(["-m", "moto.server", "-H", "127.0.0.1", "-p", &address.port().to_string()]);
         let process = Process::start(folder, "moto", command.env("PYTHONPATH", moto))?;
-        let bucket = Bucket { address, process };
+        let bucket = S3Bucket { address, process };
         let started = Instant::now();
-        while !bucket.make().is_ok_and(|said| said.contains(" 200 OK")) {
+        while !bucket.create_bucket().is_ok_and(|response| response.contains(" 200 OK")) {
             if started.elapsed() > READY_WITHIN {
                 let log = std::fs::read_to_string(bucket.process.log())?;
                 return Err(HarnessError::new(format!("moto did not create the bucket: {log}")));
@@ -45,7 +45,7 @@ impl Bucket {
     }
 
     /// The environment variables with which a program reaches the bucket.
-    pub fn settings(&self) -> [(&'static str, String); 4] {
+    pub fn environment(&self) -> [(&'static str, String); 4] {
         [
             ("AWS_ENDPOINT_URL", format!("http://{}", self.address)),
             ("AWS_ALLOW_HTTP", "true".into()),
@@ -55,22 +55,22 @@ impl Bucket {
     }
 
     /// Runs `claviger-backup` against this bucket, with the environment of `tool`.
-    pub fn backup(&self, tool: &Tool, words: &[&str]) -> Result<()> {
+    pub fn run_backup(&self, tool: &Tool, args: &[&str]) -> Result<()> {
         let mut command = Command::new(binary("claviger-backup")?);
-        tool.surround(&mut command).envs(self.settings()).env("CLAVIGER_BACKUP_TO", self.url()).args(words);
-        let out = command.output().about("claviger-backup")?;
-        let said = String::from_utf8_lossy(&out.stderr);
-        out.status.success().then_some(()).about(format!("claviger-backup {}: {said}", words.join(" ")))
+        tool.apply_env(&mut command).envs(self.environment()).env("CLAVIGER_BACKUP_TO", self.url()).args(args);
+        let out = command.output().context("claviger-backup")?;
+        let output = String::from_utf8_lossy(&out.stderr);
+        out.status.success().then_some(()).context(format!("claviger-backup {}: {output}", args.join(" ")))
     }
 
-    fn make(&self) -> Result<String> {
-        let (mut stream, mut said) = (TcpStream::connect(self.address)?, String::new());
+    fn create_bucket(&self) -> Result<String> {
+        let (mut stream, mut response) = (TcpStream::connect(self.address)?, String::new());
         write!(
             stream,
             "PUT /keys HTTP/1.1\r\nhost: {}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
             self.address
         )?;
-        stream.read_to_string(&mut said)?;
-        Ok(said)
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     }
 }

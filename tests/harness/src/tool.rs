@@ -1,6 +1,6 @@
 //! Runs the command line `claviger` as a user would, and locates our binaries.
 
-use crate::error::{About, HarnessError, Result};
+use crate::error::{ErrorContext, HarnessError, Result};
 use crate::openpgp;
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -26,7 +26,7 @@ impl Ran {
 
     /// The standard output as JSON.
     pub fn json(&self) -> Result<serde_json::Value> {
-        serde_json::from_slice(&self.stdout).about(format!("not JSON: {}", self.text()))
+        serde_json::from_slice(&self.stdout).context(format!("not JSON: {}", self.text()))
     }
 }
 
@@ -42,7 +42,7 @@ impl Tool {
     /// applies.
     pub fn at_home(home: &Path) -> Tool {
         let tool = Tool::default().with("HOME", home).with("XDG_CONFIG_HOME", home.join(".config"));
-        tool.with("GNUPGHOME", openpgp::folder(home))
+        tool.with("GNUPGHOME", openpgp::gnupg_folder(home))
     }
 
     /// With one more environment variable.
@@ -58,13 +58,13 @@ impl Tool {
     }
 
     /// The `CLAVIGER_` variables as `export` lines for a shell.
-    pub fn exports(&self) -> impl Iterator<Item = String> {
+    pub fn export_lines(&self) -> impl Iterator<Item = String> {
         let ours = self.variables.iter().filter(|(name, _)| name.starts_with("CLAVIGER_"));
         ours.map(|(name, value)| format!("export {name}={value}"))
     }
 
     /// Gives another command this environment, and removes inherited `CLAVIGER_` variables.
-    pub fn surround<'a>(&self, command: &'a mut Command) -> &'a mut Command {
+    pub fn apply_env<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("CLAVIGER_")) {
             command.env_remove(name);
         }
@@ -73,17 +73,17 @@ impl Tool {
 
     /// Runs the command line, and waits for it to exit.
     pub fn run<A: AsRef<OsStr>>(&self, arguments: &[A]) -> Result<Ran> {
-        self.run_with(arguments, b"")
+        self.run_with_input(arguments, b"")
     }
 
     /// Like `run`, with `input` on the standard input.
-    pub fn run_with<A: AsRef<OsStr>>(&self, arguments: &[A], input: &[u8]) -> Result<Ran> {
+    pub fn run_with_input<A: AsRef<OsStr>>(&self, arguments: &[A], input: &[u8]) -> Result<Ran> {
         let mut child = self.start(arguments)?;
         if let Some(mut stdin) = child.stdin.take() {
             // Ignore a failed write: if the command exits before it has read everything, its exit status decides.
             stdin.write_all(input).ok();
         }
-        Tool::ended(child)
+        Tool::wait_for_output(child)
     }
 
     /// Runs a shell command at a terminal, and types `typed`. The terminal's contents are returned as the standard
@@ -93,41 +93,41 @@ impl Tool {
         if let Some(mut stdin) = child.stdin.take() {
             stdin.write_all(typed.as_bytes())?;
         }
-        Tool::ended(child)
+        Tool::wait_for_output(child)
     }
 
     /// The same, but a line is typed only after `prompt` was shown: a prompt for a secret discards earlier input.
     pub fn type_at_prompt(&self, line: &str, prompt: &str, typed: &str) -> Result<Ran> {
         let mut child = self.start_at_terminal(line)?;
-        let (mut stdin, mut stdout) = child.stdin.take().zip(child.stdout.take()).about("no pipes")?;
+        let (mut stdin, mut stdout) = child.stdin.take().zip(child.stdout.take()).context("no pipes")?;
         let (mut shown, mut byte) = (Vec::new(), [0]);
         while !shown.ends_with(prompt.as_bytes()) {
-            stdout.read_exact(&mut byte).about(format!("no prompt in {:?}", String::from_utf8_lossy(&shown)))?;
+            stdout.read_exact(&mut byte).context(format!("no prompt in {:?}", String::from_utf8_lossy(&shown)))?;
             shown.extend(byte);
         }
         writeln!(stdin, "{typed}")?;
         stdout.read_to_end(&mut shown)?;
-        Ok(Ran { stdout: shown, ..Tool::ended(child)? })
+        Ok(Ran { stdout: shown, ..Tool::wait_for_output(child)? })
     }
 
     fn start_at_terminal(&self, line: &str) -> Result<Child> {
         let mut command = Command::new("script");
         command.args(["--quiet", "--return", "--command", line, "/dev/null"]).env("SHELL", "/bin/bash");
-        self.surround(&mut command).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.spawn().about("script")
+        self.apply_env(&mut command).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.spawn().context("script")
     }
 
     /// Starts it, with pipes to its standard input, output and error.
     pub fn start<A: AsRef<OsStr>>(&self, arguments: &[A]) -> Result<Child> {
         let mut command = Command::new(binary("claviger")?);
-        self.surround(command.args(arguments));
+        self.apply_env(command.args(arguments));
         self.folder.iter().for_each(|folder| _ = command.current_dir(folder));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.spawn().about("claviger")
+        command.spawn().context("claviger")
     }
 
     /// Waits for a command to exit, and collects its remaining output.
-    pub fn ended(child: Child) -> Result<Ran> {
+    pub fn wait_for_output(child: Child) -> Result<Ran> {
         let out = child.wait_with_output()?;
         let stderr = String::from_utf8_lossy(&out.stderr).into_owned();
         Ok(Ran { code: out.status.code().unwrap_or(-1), stdout: out.stdout, stderr })
@@ -135,25 +135,25 @@ impl Tool {
 
     /// Like `run`, but any exit status other than 0 is an error.
     pub fn must<A: AsRef<OsStr>>(&self, arguments: &[A]) -> Result<Ran> {
-        let ran = self.run(arguments)?;
-        if ran.code == 0 {
-            return Ok(ran);
+        let result = self.run(arguments)?;
+        if result.code == 0 {
+            return Ok(result);
         }
         let shown: Vec<_> = arguments.iter().map(|a| a.as_ref().to_string_lossy()).collect();
-        Err(HarnessError::new(format!("claviger {}: exit {}: {}", shown.join(" "), ran.code, ran.stderr.trim())))
+        Err(HarnessError::new(format!("claviger {}: exit {}: {}", shown.join(" "), result.code, result.stderr.trim())))
     }
 }
 
 /// The path of an example of the client library, which is built with its tests.
-pub fn example(name: &str) -> Result<PathBuf> {
+pub fn example_path(name: &str) -> Result<PathBuf> {
     let beside = binary("clavigerd")?.with_file_name("examples").join(name);
     let built = beside.is_file().then_some(beside);
-    built.about(format!("{name} is not built; run `cargo build -p claviger-client --examples --profile ci` first"))
+    built.context(format!("{name} is not built; run `cargo build -p claviger-client --examples --profile ci` first"))
 }
 
 /// The path of one of our binaries: beside the running executable, or one folder up for tests.
 pub fn binary(name: &str) -> Result<PathBuf> {
     let here = std::env::current_exe()?;
     let found = here.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|path| path.is_file());
-    found.about(format!("{name} is not built; run `cargo build --workspace --bins --profile ci` first"))
+    found.context(format!("{name} is not built; run `cargo build --workspace --bins --profile ci` first"))
 }

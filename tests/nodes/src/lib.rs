@@ -7,13 +7,15 @@ use std::{path::Path, process::ExitCode};
 pub fn run_node(hooks: Hooks) -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
-        [run, option, file] if run == "run" && option == "--config" => clavigerd::run_with(Path::new(file), hooks)
-            .map_or_else(|why| fail(&why.to_string()), |()| ExitCode::SUCCESS),
-        _ => fail("this build for tests accepts only: run --config FILE"),
+        [run, option, file] if run == "run" && option == "--config" => {
+            clavigerd::run_with_hooks(Path::new(file), hooks)
+                .map_or_else(|error| report_failure(&error.to_string()), |()| ExitCode::SUCCESS)
+        }
+        _ => report_failure("this build for tests accepts only: run --config FILE"),
     }
 }
 
-pub fn fail(why: &str) -> ExitCode {
-    claviger_harness::tale::say(format_args!("{why}"));
+pub fn report_failure(message: &str) -> ExitCode {
+    claviger_harness::narrator::print_line(format_args!("{message}"));
     ExitCode::FAILURE
 }

@@ -1,20 +1,20 @@
 //! Measures each operation of each algorithm family at the leader, against the same operation in this process.
 
-use super::bulk::on_this_thread;
-use super::{Case, Target};
+use super::bulk::measure_on_this_thread;
+use super::{BenchCase, BenchTarget};
 use claviger_core::algorithm::Algorithm::{self, *};
 use claviger_core::algorithm::Purpose;
 use claviger_core::crypto::private::{self, PrivateKey, SignInput};
 use claviger_core::drbg::{Drbg, Fresh};
 use claviger_core::secret::SecretBytes;
-use claviger_harness::cluster::Cluster;
-use claviger_harness::error::{About, Result};
-use claviger_harness::pki::uri;
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::error::{ErrorContext, Result};
+use claviger_harness::pki::identity_uri;
 use claviger_proto::v1::{self, crypto_client::CryptoClient};
 use std::rc::Rc;
 use std::time::Duration;
 
-const MEASURED: [Algorithm; 12] = [
+const MEASURED_ALGORITHMS: [Algorithm; 12] = [
     HmacSha256,
     EcSignEd25519,
     EcSignP256Sha256,
@@ -42,54 +42,59 @@ macro_rules! at_node {
     }};
 }
 
-pub async fn cases(cluster: &Cluster, lasts: Duration) -> Result<Vec<Case>> {
+pub async fn build_cases(cluster: &ProcessCluster, duration: Duration) -> Result<Vec<BenchCase>> {
     let administrator = cluster.tool(&cluster.administrator);
-    administrator.must(&["role", "grant", &uri("service", "billing"), "*=sign,verify"])?;
-    let target = Target::node(cluster, cluster.leader(None).await?.0, &cluster.service, lasts).await?;
+    administrator.must(&["role", "grant", &identity_uri("service", "billing"), "*=sign,verify"])?;
+    let target =
+        BenchTarget::connect(cluster, cluster.wait_for_leader(None).await?.0, &cluster.service, duration).await?;
     let data_key = v1::GenerateDataKeyRequest { name: super::calls::KEY.into(), ..Default::default() };
     let mut cases = vec![at_node!(target, "aes_256_gcm", generate_data_key, data_key)];
-    for algorithm in MEASURED {
-        let word = algorithm.word().to_lowercase();
-        administrator.must(&["key", "create", &word, "--algorithm", &word])?;
-        cases.extend(operations(&target, algorithm, &word).await?);
+    for algorithm in MEASURED_ALGORITHMS {
+        let algorithm_name = algorithm.as_str().to_lowercase();
+        administrator.must(&["key", "create", &algorithm_name, "--algorithm", &algorithm_name])?;
+        cases.extend(operation_cases(&target, algorithm, &algorithm_name).await?);
     }
     Ok(cases)
 }
 
-async fn operations(target: &Target, algorithm: Algorithm, word: &str) -> Result<Vec<Case>> {
-    let secret = private::generate(algorithm, &mut Drbg::grow(Fresh::drawn([1; 32])));
-    let secret = secret.or_else(|| private::generate_rsa(algorithm).ok()).about("no key")?;
-    let (key, lasts) = (Rc::new(PrivateKey::parse(algorithm, &secret).about("no key")?), target.lasts / 5);
-    let alone = |verb: &str, work: Box<dyn Fn(&PrivateKey) -> bool>| {
+async fn operation_cases(target: &BenchTarget, algorithm: Algorithm, algorithm_name: &str) -> Result<Vec<BenchCase>> {
+    let secret = private::generate(algorithm, &mut Drbg::from_seed(Fresh::from_entropy([1; 32])));
+    let secret = secret.or_else(|| private::generate_rsa(algorithm).ok()).context("no key")?;
+    let (key, duration) = (Rc::new(PrivateKey::parse(algorithm, &secret).context("no key")?), target.duration / 5);
+    let local_case = |verb: &str, work: Box<dyn Fn(&PrivateKey) -> bool>| {
         let key = key.clone();
-        Case::new(format!("{verb} {word} alone"), move || {
-            std::future::ready(work(&key).then(|| on_this_thread(lasts, || work(&key))).about("it fails"))
+        BenchCase::new(format!("{verb} {algorithm_name} alone"), move || {
+            std::future::ready(work(&key).then(|| measure_on_this_thread(duration, || work(&key))).context("it fails"))
         })
     };
-    let (name, mut node) = (format!("tenants/default/keys/{word}"), CryptoClient::new(target.channel.clone()));
-    if algorithm.check(Purpose::Sign).is_ok() {
+    let (name, mut node) =
+        (format!("tenants/default/keys/{algorithm_name}"), CryptoClient::new(target.channel.clone()));
+    if algorithm.check_purpose(Purpose::Sign).is_ok() {
         let (data, input) = (Some(DATA.into()), || SignInput::Data(DATA.into()));
         let sign = v1::SignRequest { name: name.clone(), data: data.clone(), ..Default::default() };
-        let (signature, own) = (node.sign(sign.clone()).await?.into_inner().signature, key.sign(&input()).about(word)?);
+        let (signature, own) =
+            (node.sign(sign.clone()).await?.into_inner().signature, key.sign(&input()).context(algorithm_name)?);
         return Ok(vec![
-            at_node!(target, word, sign, sign),
-            alone("sign", Box::new(move |key| key.sign(&input()).is_ok())),
-            at_node!(target, word, verify, v1::VerifyRequest { name, data, signature, ..Default::default() }),
-            alone("verify", Box::new(move |key| key.verify(&input(), &own).is_ok())),
+            at_node!(target, algorithm_name, sign, sign),
+            local_case("sign", Box::new(move |key| key.sign(&input()).is_ok())),
+            at_node!(target, algorithm_name, verify, v1::VerifyRequest { name, data, signature, ..Default::default() }),
+            local_case("verify", Box::new(move |key| key.verify(&input(), &own).is_ok())),
         ]);
     }
-    if algorithm.check(Purpose::Encrypt).is_ok() {
+    if algorithm.check_purpose(Purpose::Encrypt).is_ok() {
         let (encrypt, input) = (
             v1::EncryptRequest { name: name.clone(), plaintext: DATA.into(), ..Default::default() },
-            SecretBytes::take(DATA.into()),
+            SecretBytes::from_vec(DATA.into()),
         );
-        let (ciphertext, own) =
-            (node.encrypt(encrypt.clone()).await?.into_inner().ciphertext, key.encrypt(&input).about(word)?);
+        let (ciphertext, own) = (
+            node.encrypt(encrypt.clone()).await?.into_inner().ciphertext,
+            key.encrypt(&input).context(algorithm_name)?,
+        );
         return Ok(vec![
-            at_node!(target, word, encrypt, encrypt),
-            alone("encrypt", Box::new(move |key| key.encrypt(&input).is_ok())),
-            at_node!(target, word, decrypt, v1::DecryptRequest { name, ciphertext, ..Default::default() }),
-            alone("decrypt", Box::new(move |key| key.decrypt(&own).is_ok())),
+            at_node!(target, algorithm_name, encrypt, encrypt),
+            local_case("encrypt", Box::new(move |key| key.encrypt(&input).is_ok())),
+            at_node!(target, algorithm_name, decrypt, v1::DecryptRequest { name, ciphertext, ..Default::default() }),
+            local_case("decrypt", Box::new(move |key| key.decrypt(&own).is_ok())),
         ]);
     }
     // ML-KEM takes the same time for any bytes of the right length.
@@ -101,10 +106,10 @@ async fn operations(target: &Target, algorithm: Algorithm, word: &str) -> Result
     Ok(vec![
         at_node!(
             target,
-            word,
+            algorithm_name,
             decapsulate,
             v1::DecapsulateRequest { name, ciphertext: theirs.clone().into(), ..Default::default() }
         ),
-        alone("decapsulate", Box::new(move |key| key.decapsulate(&theirs).is_ok())),
+        local_case("decapsulate", Box::new(move |key| key.decapsulate(&theirs).is_ok())),
     ])
 }

@@ -1,16 +1,16 @@
 //! Measures the longest message and whole files against the bare cipher, to show what transport, framing and audit
 //! cost.
 
-use super::calls::{KEY, encrypt};
-use super::meter::{Sample, sample};
-use super::table::Results;
-use super::{Case, Target};
+use super::calls::{KEY, encrypt_case};
+use super::meter::{BenchSample, summarize};
+use super::table::BenchResults;
+use super::{BenchCase, BenchTarget};
 use claviger_client::Client;
 use claviger_core::crypto::AeadKey;
 use claviger_core::secret::Secret32;
-use claviger_harness::cluster::Cluster;
-use claviger_harness::error::{About, Result};
-use claviger_harness::load::client_of;
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::error::{ErrorContext, Result};
+use claviger_harness::load::new_client_for_nodes;
 use rustix::time::{ClockId, clock_gettime};
 use std::hint::black_box;
 use std::pin::Pin;
@@ -23,69 +23,69 @@ pub(super) const CHUNK_BYTES: usize = 65_536;
 /// Messages in flight.
 const IN_FLIGHT: usize = 16;
 
-const ALONE: &str = "AES-256-GCM alone, 64 KiB, one thread";
-const MESSAGE: &str = "encrypt 64 KiB, leader, 16";
-const SEALED: &str = "file encrypted by the client: of 64 KiB";
+const CIPHER_CASE: &str = "AES-256-GCM alone, 64 KiB, one thread";
+const MESSAGE_CASE: &str = "encrypt 64 KiB, leader, 16";
+const FILE_CASE: &str = "file encrypted by the client: of 64 KiB";
 
 /// The cipher alone, messages, and files, all at the leader.
-pub async fn cases(cluster: &Cluster, lasts: Duration) -> Result<Vec<Case>> {
-    let (leader, _) = cluster.leader(None).await?;
-    let target = Target::node(cluster, leader, &cluster.service, lasts).await?;
-    let client = client_of(cluster, &[leader], &cluster.service)?;
+pub async fn build_cases(cluster: &ProcessCluster, duration: Duration) -> Result<Vec<BenchCase>> {
+    let (leader, _) = cluster.wait_for_leader(None).await?;
+    let target = BenchTarget::connect(cluster, leader, &cluster.service, duration).await?;
+    let client = new_client_for_nodes(cluster, &[leader], &cluster.service)?;
     Ok(vec![
-        Case::new(ALONE, move || async move { alone(lasts) }),
-        encrypt(&target, MESSAGE, CHUNK_BYTES, IN_FLIGHT),
-        file(client, lasts),
+        BenchCase::new(CIPHER_CASE, move || async move { measure_cipher(duration) }),
+        encrypt_case(&target, MESSAGE_CASE, CHUNK_BYTES, IN_FLIGHT),
+        file_case(client, duration),
     ])
 }
 
 /// Measures the bare cipher: encrypts one chunk in place repeatedly.
-pub(super) fn alone(lasts: Duration) -> Result<Sample> {
-    let (key, mut chunk) = (AeadKey::new(&Secret32::copy_from(&[7; 32]).about("32 bytes")?), vec![7; CHUNK_BYTES]);
-    Ok(on_this_thread(lasts, || key.seal_in_place(&[0; 12], &[], &mut chunk)))
+pub(super) fn measure_cipher(duration: Duration) -> Result<BenchSample> {
+    let (key, mut chunk) = (AeadKey::new(&Secret32::copy_from(&[7; 32]).context("32 bytes")?), vec![7; CHUNK_BYTES]);
+    Ok(measure_on_this_thread(duration, || key.seal_in_place(&[0; 12], &[], &mut chunk)))
 }
 
-pub(super) fn on_this_thread<T>(lasts: Duration, mut work: impl FnMut() -> T) -> Sample {
-    let (began_us, started, mut latencies) = (time_us(ClockId::ThreadCPUTime), Instant::now(), Vec::new());
-    while started.elapsed() < lasts {
-        let asked = Instant::now();
+pub(super) fn measure_on_this_thread<T>(duration: Duration, mut work: impl FnMut() -> T) -> BenchSample {
+    let (began_us, started, mut latencies) = (cpu_time_us(ClockId::ThreadCPUTime), Instant::now(), Vec::new());
+    while started.elapsed() < duration {
+        let started_at = Instant::now();
         black_box(work());
-        latencies.push(asked.elapsed());
+        latencies.push(started_at.elapsed());
     }
-    sample(latencies, started.elapsed(), &[time_us(ClockId::ThreadCPUTime) - began_us])
+    summarize(latencies, started.elapsed(), &[cpu_time_us(ClockId::ThreadCPUTime) - began_us])
 }
 
 /// Processor time so far, in microseconds.
-fn time_us(clock: ClockId) -> u64 {
+fn cpu_time_us(clock: ClockId) -> u64 {
     let time = clock_gettime(clock);
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
 }
 
 /// Encrypts one file for the whole duration. The client does the encryption, so the CPU time is that of this process.
 /// There is only one operation, so there are no latencies.
-fn file(client: Client, lasts: Duration) -> Case {
-    Case::new(SEALED, move || {
+fn file_case(client: Client, duration: Duration) -> BenchCase {
+    BenchCase::new(FILE_CASE, move || {
         let client = client.clone();
         async move {
-            let (before_us, started) = (time_us(ClockId::ProcessCPUTime), Instant::now());
-            let from = Lasting { ends: started + lasts };
-            let done = client.encrypt_stream(KEY, &[], from, tokio::io::sink()).await.about("a file")?;
+            let (before_us, started) = (cpu_time_us(ClockId::ProcessCPUTime), Instant::now());
+            let from = TimedReader { deadline: started + duration };
+            let done = client.encrypt_stream(KEY, &[], from, tokio::io::sink()).await.context("a file")?;
             let chunks = done.written_bytes as f64 / CHUNK_BYTES as f64;
-            let spent_us = time_us(ClockId::ProcessCPUTime) - before_us;
+            let spent_us = cpu_time_us(ClockId::ProcessCPUTime) - before_us;
             let rate = chunks / started.elapsed().as_secs_f64();
-            Ok(Sample { rate, cpu_us: spent_us as f64 / chunks, ..Sample::default() })
+            Ok(BenchSample { rate, cpu_us: spent_us as f64 / chunks, ..BenchSample::default() })
         }
     })
 }
 
 /// A reader that yields bytes until a deadline.
-struct Lasting {
-    ends: Instant,
+struct TimedReader {
+    deadline: Instant,
 }
 
-impl AsyncRead for Lasting {
+impl AsyncRead for TimedReader {
     fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
-        if Instant::now() < self.ends {
+        if Instant::now() < self.deadline {
             let room = to.initialize_unfilled();
             room.fill(7);
             let filled = room.len();
@@ -96,12 +96,14 @@ impl AsyncRead for Lasting {
 }
 
 /// Adds the results as throughput: per second of wall time, and per second of CPU time.
-pub fn speeds(results: &mut Results) {
-    let measured: Vec<_> =
-        [ALONE, MESSAGE, SEALED].into_iter().filter_map(|name| Some((name, *results.sample(name)?))).collect();
+pub fn add_throughput_figures(results: &mut BenchResults) {
+    let measured: Vec<_> = [CIPHER_CASE, MESSAGE_CASE, FILE_CASE]
+        .into_iter()
+        .filter_map(|name| Some((name, *results.sample(name)?)))
+        .collect();
     for (name, sample) in measured {
-        results.figure(format!("{name}: on the clock"), sample.rate * CHUNK_BYTES as f64 / 1e9, "GB/s");
+        results.add_figure(format!("{name}: on the clock"), sample.rate * CHUNK_BYTES as f64 / 1e9, "GB/s");
         let by_processor = CHUNK_BYTES as f64 / (sample.cpu_us * 1e3);
-        results.figure(format!("{name}: for a second of processor time"), by_processor, "GB/s");
+        results.add_figure(format!("{name}: for a second of processor time"), by_processor, "GB/s");
     }
 }

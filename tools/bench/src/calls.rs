@@ -1,12 +1,12 @@
 //! Measures small messages against empty calls to the same server.
 
-use super::meter::{Sample, flow};
-use super::{Case, Target};
+use super::meter::{BenchSample, measure_stream};
+use super::{BenchCase, BenchTarget};
 use bytes::Bytes;
-use claviger_harness::ceiling::{self, Load};
-use claviger_harness::cluster::Cluster;
-use claviger_harness::error::{About, HarnessError, Result};
-use claviger_harness::stage::create;
+use claviger_harness::baseline::{self, BaselinePayload};
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::error::{ErrorContext, HarnessError, Result};
+use claviger_harness::fixture::ensure_key;
 use claviger_proto::v1::{
     BatchEncryptRequest, EncryptRequest, PipelineRequest, batch_encrypt_result, crypto_client::CryptoClient,
     pipeline_request, pipeline_response,
@@ -28,126 +28,130 @@ const BATCHES: usize = 4;
 /// Operations in flight in unary cases.
 const IN_FLIGHT: [usize; 4] = [1, 16, 64, 256];
 /// Items in flight on one stream.
-const ON_STREAM: [usize; 2] = [64, 256];
+const STREAM_IN_FLIGHT: [usize; 2] = [64, 256];
 
 /// Makes the key.
-pub async fn create_key(cluster: &Cluster) -> Result<()> {
-    create(cluster, KEY).await
+pub async fn create_bench_key(cluster: &ProcessCluster) -> Result<()> {
+    ensure_key(cluster, KEY).await
 }
 
 /// Unary calls at leader and follower; streams and batches at the leader.
-pub async fn cases(cluster: &Cluster, lasts: Duration) -> Result<Vec<Case>> {
-    let (leader, _) = cluster.leader(None).await?;
-    let follower = cluster.nodes.iter().map(|n| n.id()).find(|id| *id != leader).about("a follower")?;
+pub async fn build_cases(cluster: &ProcessCluster, duration: Duration) -> Result<Vec<BenchCase>> {
+    let (leader, _) = cluster.wait_for_leader(None).await?;
+    let follower = cluster.nodes.iter().map(|n| n.id()).find(|id| *id != leader).context("a follower")?;
     let mut cases = Vec::new();
     for (place, node) in [("leader", leader), ("follower", follower)] {
-        let target = Target::node(cluster, node, &cluster.service, lasts).await?;
+        let target = BenchTarget::connect(cluster, node, &cluster.service, duration).await?;
         for in_flight in IN_FLIGHT {
-            cases.push(ping(&target, place, in_flight));
-            cases.push(encrypt(&target, &format!("encrypt 32 B, {place}, {in_flight}"), SMALL_BYTES, in_flight));
+            cases.push(empty_call_case(&target, place, in_flight));
+            cases.push(encrypt_case(&target, &format!("encrypt 32 B, {place}, {in_flight}"), SMALL_BYTES, in_flight));
         }
         if node == leader {
-            cases.extend(ON_STREAM.iter().flat_map(|n| [pass(&target, *n), pipeline(&target, *n)]));
-            cases.push(batch(&target));
+            cases.extend(
+                STREAM_IN_FLIGHT.iter().flat_map(|n| [empty_stream_case(&target, *n), pipeline_case(&target, *n)]),
+            );
+            cases.push(batch_case(&target));
         }
     }
     Ok(cases)
 }
 
-fn request(bytes: usize) -> EncryptRequest {
+fn encrypt_request(bytes: usize) -> EncryptRequest {
     EncryptRequest { name: KEY.into(), plaintext: vec![7; bytes].into(), ..Default::default() }
 }
 
 /// A baseline payload as long as the encrypt request that it is compared with.
-fn load() -> Load {
-    Load { body: Bytes::from(request(SMALL_BYTES).encode_to_vec()) }
+fn baseline_payload() -> BaselinePayload {
+    BaselinePayload { body: Bytes::from(encrypt_request(SMALL_BYTES).encode_to_vec()) }
 }
 
-fn ping(target: &Target, place: &str, in_flight: usize) -> Case {
-    let asked = load();
+fn empty_call_case(target: &BenchTarget, place: &str, in_flight: usize) -> BenchCase {
+    let request = baseline_payload();
     target.case(format!("empty call, {place}, {in_flight}"), in_flight, move |channel, _| {
-        let asked = asked.clone();
-        async move { ceiling::ping(&channel, asked).await }
+        let request = request.clone();
+        async move { baseline::send_empty_call(&channel, request).await }
     })
 }
 
 /// Unary encryptions of one size.
-pub fn encrypt(target: &Target, name: &str, bytes: usize, in_flight: usize) -> Case {
-    let asked = request(bytes);
+pub fn encrypt_case(target: &BenchTarget, name: &str, bytes: usize, in_flight: usize) -> BenchCase {
+    let request = encrypt_request(bytes);
     target.case(name, in_flight, move |channel, _| {
-        let asked = asked.clone();
+        let request = request.clone();
         async move {
-            CryptoClient::new(channel).encrypt(asked).await?;
+            CryptoClient::new(channel).encrypt(request).await?;
             Ok(())
         }
     })
 }
 
 /// Batches of encryptions. Rate and CPU time are per item; latencies are per batch.
-fn batch(target: &Target) -> Case {
-    let asked = BatchEncryptRequest { requests: vec![request(SMALL_BYTES); ITEMS], ..Default::default() };
+fn batch_case(target: &BenchTarget) -> BenchCase {
+    let request = BatchEncryptRequest { requests: vec![encrypt_request(SMALL_BYTES); ITEMS], ..Default::default() };
     let name = format!("batch of {ITEMS} x 32 B, leader, {BATCHES}: of an item");
-    let whole = target.case(name.clone(), BATCHES, move |channel, _| encrypt_batch(channel, asked.clone()));
-    Case::new(name, move || {
+    let whole = target.case(name.clone(), BATCHES, move |channel, _| encrypt_batch(channel, request.clone()));
+    BenchCase::new(name, move || {
         let measured = (whole.run)();
-        async move { Ok(of_an_item(measured.await?)) }
+        async move { Ok(to_per_item_sample(measured.await?)) }
     })
 }
 
-async fn encrypt_batch(channel: Channel, asked: BatchEncryptRequest) -> Result<()> {
-    let results = CryptoClient::new(channel).batch_encrypt(asked).await?.into_inner().results;
+async fn encrypt_batch(channel: Channel, request: BatchEncryptRequest) -> Result<()> {
+    let results = CryptoClient::new(channel).batch_encrypt(request).await?.into_inner().results;
     let good = |r: &batch_encrypt_result::Outcome| matches!(r, batch_encrypt_result::Outcome::Response(_));
     let all = results.len() == ITEMS && results.iter().all(|result| result.outcome.as_ref().is_some_and(good));
-    all.then_some(()).about("an item of a batch was refused")
+    all.then_some(()).context("an item of a batch was refused")
 }
 
-fn of_an_item(batch: Sample) -> Sample {
+fn to_per_item_sample(batch: BenchSample) -> BenchSample {
     let items = ITEMS as f64;
     let (cpu_us, target_cpu_us) = (batch.cpu_us / items, batch.target_cpu_us / items);
-    Sample { rate: batch.rate * items, cpu_us, target_cpu_us, ..batch }
+    BenchSample { rate: batch.rate * items, cpu_us, target_cpu_us, ..batch }
 }
 
-fn pass(target: &Target, in_flight: usize) -> Case {
+fn empty_stream_case(target: &BenchTarget, in_flight: usize) -> BenchCase {
     let target = target.clone();
-    Case::new(format!("empty stream, leader, {in_flight}"), move || passing(target.clone(), in_flight))
+    BenchCase::new(format!("empty stream, leader, {in_flight}"), move || {
+        measure_empty_stream(target.clone(), in_flight)
+    })
 }
 
-async fn passing(target: Target, in_flight: usize) -> Result<Sample> {
-    let (asks, frames) = mpsc::channel(in_flight);
-    let asked = load();
-    let mut answers = ceiling::pass(&target.channel, all_of(frames)).await?;
-    let send = |_: u64| asks.try_send(asked.clone()).about("the stream is full");
-    let mut came = 0;
+async fn measure_empty_stream(target: BenchTarget, in_flight: usize) -> Result<BenchSample> {
+    let (sender, frames) = mpsc::channel(in_flight);
+    let request = baseline_payload();
+    let mut answers = baseline::open_empty_stream(&target.channel, receiver_to_stream(frames)).await?;
+    let send = |_: u64| sender.try_send(request.clone()).context("the stream is full");
+    let mut received = 0;
     let next = async || -> Result<u64> {
-        answers.next().await.about("the stream ended")??;
-        came += 1;
-        Ok(came - 1)
+        answers.next().await.context("the stream ended")??;
+        received += 1;
+        Ok(received - 1)
     };
-    flow(&target.servers, in_flight, target.lasts, send, next).await
+    measure_stream(&target.servers, in_flight, target.duration, send, next).await
 }
 
-fn pipeline(target: &Target, in_flight: usize) -> Case {
+fn pipeline_case(target: &BenchTarget, in_flight: usize) -> BenchCase {
     let target = target.clone();
-    Case::new(format!("pipeline 32 B, leader, {in_flight}"), move || piped(target.clone(), in_flight))
+    BenchCase::new(format!("pipeline 32 B, leader, {in_flight}"), move || measure_pipeline(target.clone(), in_flight))
 }
 
-async fn piped(target: Target, in_flight: usize) -> Result<Sample> {
-    let (asks, frames) = mpsc::channel(in_flight);
-    let mut answers = CryptoClient::new(target.channel).pipeline(all_of(frames)).await?.into_inner();
+async fn measure_pipeline(target: BenchTarget, in_flight: usize) -> Result<BenchSample> {
+    let (sender, frames) = mpsc::channel(in_flight);
+    let mut answers = CryptoClient::new(target.channel).pipeline(receiver_to_stream(frames)).await?.into_inner();
     let send = |id: u64| {
-        let ask = Some(pipeline_request::Ask::Encrypt(request(SMALL_BYTES)));
-        asks.try_send(PipelineRequest { id, ask }).about("the stream is full")
+        let request = Some(pipeline_request::Ask::Encrypt(encrypt_request(SMALL_BYTES)));
+        sender.try_send(PipelineRequest { id, ask: request }).context("the stream is full")
     };
     let next = async || -> Result<u64> {
-        let answer = answers.next().await.about("the stream ended")??;
+        let answer = answers.next().await.context("the stream ended")??;
         match answer.outcome {
             Some(pipeline_response::Outcome::Encrypt(_)) => Ok(answer.id),
             other => Err(HarnessError::new(format!("an item of a stream was refused: {other:?}"))),
         }
     };
-    flow(&target.servers, in_flight, target.lasts, send, next).await
+    measure_stream(&target.servers, in_flight, target.duration, send, next).await
 }
 
-fn all_of<T: Send + 'static>(frames: mpsc::Receiver<T>) -> impl Stream<Item = T> + Send + 'static {
+fn receiver_to_stream<T: Send + 'static>(frames: mpsc::Receiver<T>) -> impl Stream<Item = T> + Send + 'static {
     stream::unfold(frames, |mut frames| async { frames.recv().await.map(|frame| (frame, frames)) })
 }

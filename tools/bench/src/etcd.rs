@@ -2,7 +2,7 @@
 //! as by any etcd client, with `etcdserverpb.KV/Put`.
 
 use bytes::Bytes;
-use claviger_harness::error::{About, HarnessError, Result};
+use claviger_harness::error::{ErrorContext, HarnessError, Result};
 use claviger_harness::folder::Folder;
 use claviger_harness::ports;
 use claviger_harness::process::{LOOK_EVERY, Process};
@@ -55,7 +55,7 @@ struct StatusResponse {
 }
 
 /// One node.
-pub struct Member {
+pub struct EtcdMember {
     /// Where clients reach it.
     pub clients: SocketAddrV4,
     peers: SocketAddrV4,
@@ -64,43 +64,43 @@ pub struct Member {
 }
 
 /// Three etcd nodes, and the certificate that their clients present.
-pub struct Etcd {
+pub struct EtcdCluster {
     folder: Folder,
     /// The nodes.
-    pub members: Vec<Member>,
+    pub members: Vec<EtcdMember>,
     ca_pem: String,
     client: (String, String),
     threads: usize,
 }
 
-impl Etcd {
+impl EtcdCluster {
     /// Whether `etcd` is on the path.
-    pub fn is_there() -> bool {
-        Command::new("etcd").arg("--version").output().is_ok_and(|ran| ran.status.success())
+    pub fn is_installed() -> bool {
+        Command::new("etcd").arg("--version").output().is_ok_and(|result| result.status.success())
     }
 
     /// Starts three nodes with `threads` threads each (0 for etcd's default), and waits until they accept writes.
-    pub async fn start(threads: usize) -> Result<Etcd> {
+    pub async fn start(threads: usize) -> Result<EtcdCluster> {
         let folder = Folder::new("etcd")?;
-        let (ca, ca_pem) = authority()?;
-        let client = issue(&ca)?;
+        let (ca, ca_pem) = create_authority()?;
+        let client = issue_certificate(&ca)?;
         let member = |n: usize| {
-            Ok(Member { clients: ports::free()?, peers: ports::free()?, name: format!("etcd-{n}"), process: None })
+            Ok(EtcdMember { clients: ports::free()?, peers: ports::free()?, name: format!("etcd-{n}"), process: None })
         };
         let members = (1..=3).map(member).collect::<Result<Vec<_>>>()?;
-        let mut etcd = Etcd { folder, members, ca_pem, client, threads };
-        std::fs::write(etcd.file("ca.pem"), &etcd.ca_pem).about("ca.pem")?;
-        let server = issue(&ca)?;
-        std::fs::write(etcd.file("server.pem"), &server.0).about("server.pem")?;
-        std::fs::write(etcd.file("server.key"), &server.1).about("server.key")?;
+        let mut etcd = EtcdCluster { folder, members, ca_pem, client, threads };
+        std::fs::write(etcd.file_path("ca.pem"), &etcd.ca_pem).context("ca.pem")?;
+        let server = issue_certificate(&ca)?;
+        std::fs::write(etcd.file_path("server.pem"), &server.0).context("server.pem")?;
+        std::fs::write(etcd.file_path("server.key"), &server.1).context("server.key")?;
         for n in 0..3 {
             etcd.start_member(n)?;
         }
-        etcd.takes_writes(0).await?;
+        etcd.wait_until_writable(0).await?;
         Ok(etcd)
     }
 
-    fn file(&self, name: &str) -> PathBuf {
+    fn file_path(&self, name: &str) -> PathBuf {
         self.folder.join(name)
     }
 
@@ -110,13 +110,13 @@ impl Etcd {
         let member = &self.members[n];
         let (clients, peers) = (format!("https://{}", member.clients), format!("https://{}", member.peers));
         let mut command = Command::new("etcd");
-        command.args(["--name", &member.name, "--data-dir"]).arg(self.file(&member.name));
+        command.args(["--name", &member.name, "--data-dir"]).arg(self.file_path(&member.name));
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         command.args(["--initial-cluster", &all.join(","), "--log-level", "error"]);
         for (option, name) in [("trusted-ca-file", "ca.pem"), ("cert-file", "server.pem"), ("key-file", "server.key")] {
-            command.arg(format!("--{option}")).arg(self.file(name));
-            command.arg(format!("--peer-{option}")).arg(self.file(name));
+            command.arg(format!("--{option}")).arg(self.file_path(name));
+            command.arg(format!("--peer-{option}")).arg(self.file_path(name));
         }
         command.args(["--client-cert-auth", "--peer-client-cert-auth"]);
         if self.threads > 0 {
@@ -129,7 +129,7 @@ impl Etcd {
 
     /// SIGKILL.
     pub fn kill(&mut self, n: usize) -> Result<()> {
-        let process = self.members[n].process.as_mut().about("not running")?;
+        let process = self.members[n].process.as_mut().context("not running")?;
         process.kill().map(drop)
     }
 
@@ -139,7 +139,7 @@ impl Etcd {
     }
 
     /// A connection to one node.
-    pub async fn channel(&self, n: usize) -> Result<Channel> {
+    pub async fn connect(&self, n: usize) -> Result<Channel> {
         let tls = ClientTlsConfig::new()
             .domain_name("127.0.0.1")
             .ca_certificate(Certificate::from_pem(&self.ca_pem))
@@ -149,15 +149,15 @@ impl Etcd {
     }
 
     /// Which node leads, by its own status.
-    pub async fn leader(&self) -> Result<usize> {
+    pub async fn find_leader(&self) -> Result<usize> {
         for n in 0..self.members.len() {
-            let channel = self.channel(n).await?;
+            let channel = self.connect(n).await?;
             let mut grpc = Grpc::new(channel);
             grpc.ready().await?;
             let codec = ProstCodec::<StatusRequest, StatusResponse>::default();
-            let asked = Request::new(StatusRequest {});
-            let said = grpc.unary(asked, PathAndQuery::from_static(STATUS), codec).await?.into_inner();
-            if said.header.is_some_and(|header| header.member_id == said.leader) {
+            let request = Request::new(StatusRequest {});
+            let response = grpc.unary(request, PathAndQuery::from_static(STATUS), codec).await?.into_inner();
+            if response.header.is_some_and(|header| header.member_id == response.leader) {
                 return Ok(n);
             }
         }
@@ -165,17 +165,17 @@ impl Etcd {
     }
 
     /// Waits until a node accepts writes.
-    pub async fn takes_writes(&self, n: usize) -> Result<()> {
+    pub async fn wait_until_writable(&self, n: usize) -> Result<()> {
         let started = Instant::now();
         loop {
-            let written = match self.channel(n).await {
+            let written = match self.connect(n).await {
                 Ok(channel) => put(&channel, "ready".into(), Bytes::new()).await,
-                Err(trouble) => Err(trouble),
+                Err(error) => Err(error),
             };
             match written {
                 Ok(()) => return Ok(()),
                 Err(_) if started.elapsed() < READY_WITHIN => tokio::time::sleep(LOOK_EVERY).await,
-                Err(trouble) => return Err(HarnessError::new(format!("etcd accepts no writes: {trouble}"))),
+                Err(error) => return Err(HarnessError::new(format!("etcd accepts no writes: {error}"))),
             }
         }
     }
@@ -190,20 +190,20 @@ pub async fn put(channel: &Channel, key: String, value: Bytes) -> Result<()> {
     Ok(())
 }
 
-fn authority() -> Result<(CertifiedIssuer<'static, KeyPair>, String)> {
-    let mut params = CertificateParams::new(Vec::new()).about("authority")?;
+fn create_authority() -> Result<(CertifiedIssuer<'static, KeyPair>, String)> {
+    let mut params = CertificateParams::new(Vec::new()).context("authority")?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.distinguished_name.push(DnType::CommonName, "authority");
-    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().about("key")?).about("authority")?;
+    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().context("key")?).context("authority")?;
     let pem = ca.pem();
     Ok((ca, pem))
 }
 
 /// A certificate for 127.0.0.1, and its key: for servers and clients alike.
-fn issue(ca: &CertifiedIssuer<'static, KeyPair>) -> Result<(String, String)> {
-    let key = KeyPair::generate().about("key")?;
-    let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).about("certificate")?;
+fn issue_certificate(ca: &CertifiedIssuer<'static, KeyPair>) -> Result<(String, String)> {
+    let key = KeyPair::generate().context("key")?;
+    let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).context("certificate")?;
     params.distinguished_name.push(DnType::CommonName, "anyone");
-    let cert = params.signed_by(&key, ca).about("certificate")?;
+    let cert = params.signed_by(&key, ca).context("certificate")?;
     Ok((cert.pem(), key.serialize_pem()))
 }

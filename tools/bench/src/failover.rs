@@ -2,14 +2,14 @@
 //! encryptions at the surviving nodes.
 
 use super::calls::KEY;
-use super::etcd::{self, Etcd};
-use super::table::Results;
+use super::etcd::{self, EtcdCluster};
+use super::table::BenchResults;
 use bytes::Bytes;
-use claviger_harness::cluster::Cluster;
-use claviger_harness::error::{About, HarnessError, Result};
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::connection::NodeConnection;
+use claviger_harness::error::{ErrorContext, HarnessError, Result};
+use claviger_harness::narrator::print_line;
 use claviger_harness::process::LOOK_EVERY;
-use claviger_harness::tale::say;
-use claviger_harness::wire::Line;
 use claviger_proto::v1::{CreateKeyRequest, EncryptRequest, ReadOptions, SealState, keys_client::KeysClient};
 use std::future::Future;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use tokio::sync::mpsc::{Sender, channel};
 use tokio::task::{JoinHandle, JoinSet};
 
 /// The default election timeouts of both systems, which are printed with the results.
-pub const ELECTIONS: &str =
+pub const ELECTION_TIMEOUTS_NOTE: &str =
     "election time-outs, in ms: claviger 401 to 600, heartbeat 100; etcd 1000 to 2000, heartbeat 100";
 /// How long the next write may take.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Encryptions in flight at each surviving node.
 const IN_FLIGHT: usize = 4;
 /// Staleness that the stale reads allow, in milliseconds: the most that a node accepts.
@@ -30,7 +30,7 @@ const STALE_MS: u32 = 2_000;
 
 /// The measurements, one entry per kill, in milliseconds.
 #[derive(Default)]
-struct Kills {
+struct FailoverTimes {
     next_write: Vec<f64>,
     gap: Vec<f64>,
     gap_stale: Vec<f64>,
@@ -40,50 +40,54 @@ struct Kills {
 const GAP_AIM_MS: u32 = 30;
 
 /// Kills our leader and etcd's alternately.
-pub async fn kill_leaders(
+pub async fn measure_failovers(
     kills: usize,
-    cluster: &mut Cluster,
-    mut peer: Option<&mut Etcd>,
-    results: &mut Results,
+    cluster: &mut ProcessCluster,
+    mut peer: Option<&mut EtcdCluster>,
+    results: &mut BenchResults,
 ) -> Result<()> {
-    say(format_args!("bench: {ELECTIONS}"));
-    let (mut ours, mut theirs) = (Kills::default(), Vec::new());
+    print_line(format_args!("bench: {ELECTION_TIMEOUTS_NOTE}"));
+    let (mut ours, mut theirs) = (FailoverTimes::default(), Vec::new());
     for number in 0..kills {
-        our_failover(cluster, number, &mut ours).await?;
+        measure_claviger_failover(cluster, number, &mut ours).await?;
         if let Some(etcd) = &mut peer {
-            theirs.push(their_failover(etcd, number).await?);
+            theirs.push(measure_etcd_failover(etcd, number).await?);
         }
     }
     let next_write = median(&ours.next_write);
-    results.figure("failover, to the next write, median", next_write, "ms");
-    results.figure("failover, to the next write, longest", longest(&ours.next_write), "ms");
+    results.add_figure("failover, to the next write, median", next_write, "ms");
+    results.add_figure("failover, to the next write, longest", maximum(&ours.next_write), "ms");
     for (what, gaps) in [("fresh", &ours.gap), ("2 s stale allowed", &ours.gap_stale)] {
-        results.figure(format!("failover, gap of encryptions, {what}, median"), median(gaps), "ms");
-        results.figure(
+        results.add_figure(format!("failover, gap of encryptions, {what}, median"), median(gaps), "ms");
+        results.add_figure(
             format!("failover, gap of encryptions, {what}, longest (aim {GAP_AIM_MS})"),
-            longest(gaps),
+            maximum(gaps),
             "ms",
         );
     }
     if theirs.is_empty() {
         return Ok(());
     }
-    results.figure("failover of etcd, to the next write, median", median(&theirs), "ms");
-    results.figure("failover of etcd, to the next write, longest", longest(&theirs), "ms");
-    results.ratio("failover_vs_etcd", Some(next_write), Some(median(&theirs)), 0.5, 1.0);
+    results.add_figure("failover of etcd, to the next write, median", median(&theirs), "ms");
+    results.add_figure("failover of etcd, to the next write, longest", maximum(&theirs), "ms");
+    results.add_ratio("failover_vs_etcd", Some(next_write), Some(median(&theirs)), 0.5, 1.0);
     Ok(())
 }
 
-async fn our_failover(cluster: &mut Cluster, number: usize, kills: &mut Kills) -> Result<()> {
-    let (leader, _) = cluster.leader(None).await?;
+async fn measure_claviger_failover(
+    cluster: &mut ProcessCluster,
+    number: usize,
+    times: &mut FailoverTimes,
+) -> Result<()> {
+    let (leader, _) = cluster.wait_for_leader(None).await?;
     let left: Vec<u64> = cluster.nodes.iter().map(|node| node.id()).filter(|id| *id != leader).collect();
-    let channel = cluster.line(left[0], &cluster.administrator).await?.channel();
+    let channel = cluster.connect(left[0], &cluster.administrator).await?.channel();
     let (mut fresh, mut stale) = (Vec::new(), Vec::new());
     for id in left {
-        let line = cluster.line(id, &cluster.service).await?;
-        fresh.push(Watch::begin(&line, ReadOptions::default()).await?);
+        let connection = cluster.connect(id, &cluster.service).await?;
+        fresh.push(GapProbe::start(&connection, ReadOptions::default()).await?);
         let old = ReadOptions { allow_stale_ms: STALE_MS, ..Default::default() };
-        stale.push(Watch::begin(&line, old).await?);
+        stale.push(GapProbe::start(&connection, old).await?);
     }
     let killed = Instant::now();
     cluster.node_mut(leader)?.kill()?;
@@ -94,44 +98,44 @@ async fn our_failover(cluster: &mut Cluster, number: usize, kills: &mut Kills) -
             Ok(())
         }
     };
-    kills.next_write.push(first_written(killed, write).await?);
-    kills.gap.push(Watch::longest(fresh, killed).await?);
-    kills.gap_stale.push(Watch::longest(stale, killed).await?);
-    cluster.restart(leader).await?;
+    times.next_write.push(time_to_first_write_ms(killed, write).await?);
+    times.gap.push(GapProbe::stop_all_and_get_longest_gap(fresh, killed).await?);
+    times.gap_stale.push(GapProbe::stop_all_and_get_longest_gap(stale, killed).await?);
+    cluster.restart_node(leader).await?;
     let back = |n: &claviger_proto::v1::NodeStatus| n.reachable && n.state() == SealState::Sealed;
-    cluster.settled("back", |nodes| nodes.iter().any(back)).await?;
+    cluster.wait_for_nodes("back", |nodes| nodes.iter().any(back)).await?;
     cluster.open().await
 }
 
-async fn their_failover(etcd: &mut Etcd, number: usize) -> Result<f64> {
-    let leader = etcd.leader().await?;
-    let channel = etcd.channel((leader + 1) % etcd.members.len()).await?;
+async fn measure_etcd_failover(etcd: &mut EtcdCluster, number: usize) -> Result<f64> {
+    let leader = etcd.find_leader().await?;
+    let channel = etcd.connect((leader + 1) % etcd.members.len()).await?;
     let killed = Instant::now();
     etcd.kill(leader)?;
     let write = |attempt| {
         let (key, channel) = (format!("failover-{number}-{attempt}"), channel.clone());
         async move { etcd::put(&channel, key, Bytes::from_static(b"x")).await }
     };
-    let next_write = first_written(killed, write).await?;
+    let next_write = time_to_first_write_ms(killed, write).await?;
     etcd.start_member(leader)?;
-    etcd.takes_writes(leader).await?;
+    etcd.wait_until_writable(leader).await?;
     Ok(next_write)
 }
 
 /// Starts a write every few milliseconds without waiting for earlier ones, because a write sent to the dead leader may
 /// hang until its deadline. Returns the milliseconds from `since` to the first acknowledgement.
-async fn first_written<Doing>(since: Instant, write: impl Fn(u64) -> Doing) -> Result<f64>
+async fn time_to_first_write_ms<Doing>(since: Instant, write: impl Fn(u64) -> Doing) -> Result<f64>
 where
     Doing: Future<Output = Result<()>> + Send + 'static,
 {
     let (mut under_way, mut begin, mut number) = (JoinSet::new(), tokio::time::interval(LOOK_EVERY), 0);
     let mut last = HarnessError::new("none was answered");
-    while since.elapsed() < WRITTEN_WITHIN {
+    while since.elapsed() < WRITE_TIMEOUT {
         tokio::select! {
             biased;
-            Some(done) = under_way.join_next() => match done.about("a write")? {
+            Some(done) = under_way.join_next() => match done.context("a write")? {
                 Ok(()) => return Ok(since.elapsed().as_secs_f64() * 1e3),
-                Err(trouble) => last = trouble,
+                Err(error) => last = error,
             },
             _ = begin.tick() => {
                 under_way.spawn(write(number));
@@ -143,18 +147,18 @@ where
 }
 
 /// Encrypts at one node in a loop, and records when the responses arrive.
-struct Watch {
+struct GapProbe {
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<Result<Vec<Instant>>>>,
 }
 
-impl Watch {
+impl GapProbe {
     /// Returns once every worker has had one response. A node that has not served a read yet cannot tell how stale its
     /// state is.
-    async fn begin(line: &Line, read: ReadOptions) -> Result<Watch> {
+    async fn start(connection: &NodeConnection, read: ReadOptions) -> Result<GapProbe> {
         let stop = Arc::new(AtomicBool::new(false));
         let (first, mut firsts) = channel(IN_FLIGHT);
-        let worker = |_| tokio::spawn(answered(line.clone(), read, first.clone(), stop.clone()));
+        let worker = |_| tokio::spawn(record_response_times(connection.clone(), read, first.clone(), stop.clone()));
         let workers = (0..IN_FLIGHT).map(worker).collect();
         drop(first);
         for _ in 0..IN_FLIGHT {
@@ -163,51 +167,56 @@ impl Watch {
                 .await
                 .ok_or_else(|| HarnessError::new("an encryption before the leader's death was not answered"))?;
         }
-        Ok(Watch { workers, stop })
+        Ok(GapProbe { workers, stop })
     }
 
     /// Stops the probes. Returns the longest gap between responses at any one node since `killed`, in milliseconds.
-    async fn longest(watches: Vec<Watch>, killed: Instant) -> Result<f64> {
+    async fn stop_all_and_get_longest_gap(probes: Vec<GapProbe>, killed: Instant) -> Result<f64> {
         let mut gaps = Vec::new();
-        for watch in watches {
-            gaps.push(watch.end(killed).await?);
+        for probe in probes {
+            gaps.push(probe.stop_and_get_longest_gap(killed).await?);
         }
-        Ok(longest(&gaps))
+        Ok(maximum(&gaps))
     }
 
-    async fn end(self, killed: Instant) -> Result<f64> {
+    async fn stop_and_get_longest_gap(self, killed: Instant) -> Result<f64> {
         self.stop.store(true, Ordering::Relaxed);
         let mut all = vec![killed];
         for worker in self.workers {
-            all.extend(worker.await.about("a watcher")??);
+            all.extend(worker.await.context("a watcher")??);
         }
         all.retain(|at| *at >= killed);
         all.sort_unstable();
         let gaps: Vec<f64> = all.windows(2).map(|two| (two[1] - two[0]).as_secs_f64() * 1e3).collect();
-        Ok(longest(&gaps))
+        Ok(maximum(&gaps))
     }
 }
 
 /// Returns the times of all successful encryptions. After `stop` it continues until one more succeeds, because a gap
 /// that is still open would not be measured.
-async fn answered(line: Line, read: ReadOptions, first: Sender<()>, stop: Arc<AtomicBool>) -> Result<Vec<Instant>> {
-    let (mut answered, began) = (Vec::new(), Instant::now());
-    while began.elapsed() < WRITTEN_WITHIN {
-        let (last, asked) = (stop.load(Ordering::Relaxed), Instant::now());
+async fn record_response_times(
+    connection: NodeConnection,
+    read: ReadOptions,
+    first: Sender<()>,
+    stop: Arc<AtomicBool>,
+) -> Result<Vec<Instant>> {
+    let (mut response_times, began) = (Vec::new(), Instant::now());
+    while began.elapsed() < WRITE_TIMEOUT {
+        let (last, sent_at) = (stop.load(Ordering::Relaxed), Instant::now());
         let plaintext = Bytes::from_static(&[7; 32]);
-        let ask = EncryptRequest { name: KEY.into(), plaintext, read: Some(read), ..Default::default() };
-        match line.crypto().encrypt(ask).await {
+        let request = EncryptRequest { name: KEY.into(), plaintext, read: Some(read), ..Default::default() };
+        match connection.crypto().encrypt(request).await {
             Ok(_) => {
-                if answered.is_empty() {
-                    first.send(()).await.about("the first answer")?;
+                if response_times.is_empty() {
+                    first.send(()).await.context("the first answer")?;
                 }
-                answered.push(Instant::now());
+                response_times.push(Instant::now());
             }
             Err(_) => tokio::time::sleep(LOOK_EVERY / 10).await,
         }
-        let back = answered.last().is_some_and(|at| *at > asked);
+        let back = response_times.last().is_some_and(|at| *at > sent_at);
         if last && back {
-            return Ok(answered);
+            return Ok(response_times);
         }
     }
     Err(HarnessError::new("no encryption came back after the leader's death"))
@@ -219,7 +228,7 @@ fn median(all: &[f64]) -> f64 {
     sorted.get(sorted.len() / 2).copied().unwrap_or(0.0)
 }
 
-fn longest(all: &[f64]) -> f64 {
+fn maximum(all: &[f64]) -> f64 {
     all.iter().copied().fold(0.0, f64::max)
 }
 
@@ -228,7 +237,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_acknowledged_write_counts_whatever_became_of_those_before() {
+    async fn time_to_first_write_ignores_earlier_hung_and_failed_writes() {
         let write = |number| async move {
             match number {
                 0 => std::future::pending().await,
@@ -236,12 +245,12 @@ mod tests {
                 _ => Ok(()),
             }
         };
-        let took_ms = first_written(Instant::now(), write).await.unwrap();
+        let took_ms = time_to_first_write_ms(Instant::now(), write).await.unwrap();
         assert!(took_ms >= 3.0 * LOOK_EVERY.as_secs_f64() * 1e3, "{took_ms}");
     }
 
     #[test]
-    fn the_median_and_the_longest_of_what_was_seen() {
-        assert_eq!((median(&[9.0, 1.0, 4.0]), longest(&[9.0, 1.0, 4.0]), median(&[])), (4.0, 9.0, 0.0));
+    fn median_and_maximum_are_correct() {
+        assert_eq!((median(&[9.0, 1.0, 4.0]), maximum(&[9.0, 1.0, 4.0]), median(&[])), (4.0, 9.0, 0.0));
     }
 }

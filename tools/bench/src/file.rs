@@ -1,12 +1,12 @@
 //! Measures `claviger encrypt` of a large file against `cp`. Both sync their output, and read their input from the page
 //! cache.
 
-use super::Plan;
-use super::bulk::{CHUNK_BYTES, alone};
+use super::BenchPlan;
+use super::bulk::{CHUNK_BYTES, measure_cipher};
 use super::calls::KEY;
-use super::table::Results;
-use claviger_harness::cluster::Cluster;
-use claviger_harness::error::{About, Result};
+use super::table::BenchResults;
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::error::{ErrorContext, Result};
 use claviger_harness::pki::path;
 use std::fs::{self, File};
 use std::io::Write;
@@ -15,7 +15,7 @@ use std::time::Instant;
 
 const FILE_BYTES: usize = 4 << 30;
 
-pub fn against_cp(plan: &Plan, cluster: &Cluster, results: &mut Results) -> Result<()> {
+pub fn measure_against_cp(plan: &BenchPlan, cluster: &ProcessCluster, results: &mut BenchResults) -> Result<()> {
     let [from, to] = ["large", "copy"].map(|name| cluster.folder.join(name));
     let mut file = File::create(&from)?;
     (0..FILE_BYTES / CHUNK_BYTES).try_for_each(|_| file.write_all(&[7; CHUNK_BYTES]))?;
@@ -37,7 +37,7 @@ pub fn against_cp(plan: &Plan, cluster: &Cluster, results: &mut Results) -> Resu
                 .status()?
                 .success()
                 .then_some(())
-                .about("cp failed")
+                .context("cp failed")
         })?);
         encrypted.push(speed(&|| {
             cluster.tool(&cluster.service).must(&["encrypt", "--key", KEY, path(&from), "-o", path(&to)]).map(drop)
@@ -48,10 +48,10 @@ pub fn against_cp(plan: &Plan, cluster: &Cluster, results: &mut Results) -> Resu
         speeds.sort_by(f64::total_cmp);
         speeds[speeds.len() / 2]
     });
-    let cipher = alone(plan.calls_last)?.rate * CHUNK_BYTES as f64 / 1e9;
+    let cipher = measure_cipher(plan.call_duration)?.rate * CHUNK_BYTES as f64 / 1e9;
     for (name, speed) in [("cp", copied), ("claviger encrypt", encrypted), ("the cipher alone", cipher)] {
-        results.figure(format!("4 GiB: {name}"), speed, "GB/s");
+        results.add_figure(format!("4 GiB: {name}"), speed, "GB/s");
     }
-    results.ratio("file_vs_cp_or_cipher", Some(encrypted), Some(copied.min(cipher)), 0.5, 0.4);
+    results.add_ratio("file_vs_cp_or_cipher", Some(encrypted), Some(copied.min(cipher)), 0.5, 0.4);
     Ok(())
 }

@@ -18,21 +18,21 @@ pub mod target;
 pub mod writes;
 
 use clap::ValueEnum;
-use claviger_harness::cluster::Cluster;
-use claviger_harness::error::{About, HarnessError, Result};
-use claviger_harness::tale::say;
-use etcd::Etcd;
-use meter::{Sample, median};
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::error::{ErrorContext, HarnessError, Result};
+use claviger_harness::narrator::print_line;
+use etcd::EtcdCluster;
+use meter::{BenchSample, median};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
-use table::Results;
-use target::Target;
+use table::BenchResults;
+use target::BenchTarget;
 
 /// A part of the bench.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Part {
+pub enum BenchPart {
     /// Small messages: calls, streams, batches, against empty ones.
     Calls,
     /// The longest message, and whole files, against the cipher alone.
@@ -55,147 +55,156 @@ pub enum Part {
 
 /// What to measure, and for how long.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct BenchPlan {
     /// How often each case is measured; the medians count.
     pub rounds: usize,
     /// How long one measurement of calls lasts.
-    pub calls_last: Duration,
+    pub call_duration: Duration,
     /// How long one measurement of durable writes lasts.
-    pub writes_last: Duration,
+    pub write_duration: Duration,
     /// How many leaders are killed, of ours and of etcd's each.
     pub kills: usize,
     /// The key counts to measure at, ascending. The others are compared with the first.
     pub keys: Vec<u64>,
     /// What is measured.
-    pub parts: Vec<Part>,
+    pub parts: Vec<BenchPart>,
     /// Only cases whose name contains this text run. Empty selects all.
-    pub named: String,
+    pub case_filter: String,
     /// Threads of each server process, ours and etcd's, because three nodes and their callers share one machine. 0 uses
     /// their defaults.
     pub threads: usize,
 }
 
 /// One named measurement.
-pub struct Case {
+pub struct BenchCase {
     /// Its name in the table and in `bench.json`.
     pub name: String,
-    run: Run,
+    run: SampleFn,
 }
 
-type Running = Pin<Box<dyn Future<Output = Result<Sample>>>>;
-type Run = Box<dyn Fn() -> Running>;
+type SampleFuture = Pin<Box<dyn Future<Output = Result<BenchSample>>>>;
+type SampleFn = Box<dyn Fn() -> SampleFuture>;
 
-impl Case {
+impl BenchCase {
     /// A case that calls `run` once per round.
-    pub fn new<Fut>(name: impl Into<String>, run: impl Fn() -> Fut + 'static) -> Case
+    pub fn new<Fut>(name: impl Into<String>, run: impl Fn() -> Fut + 'static) -> BenchCase
     where
-        Fut: Future<Output = Result<Sample>> + 'static,
+        Fut: Future<Output = Result<BenchSample>> + 'static,
     {
-        Case { name: name.into(), run: Box::new(move || Box::pin(run())) }
+        BenchCase { name: name.into(), run: Box::new(move || Box::pin(run())) }
     }
 }
 
 /// Runs the selected cases alternately for `plan.rounds` rounds, and adds their medians to `results`.
-pub async fn in_turns(plan: &Plan, mut cases: Vec<Case>, results: &mut Results) -> Result<()> {
-    cases.retain(|case| case.name.contains(&plan.named));
-    let mut samples: BTreeMap<&str, Vec<Sample>> = BTreeMap::new();
+pub async fn measure_alternately(
+    plan: &BenchPlan,
+    mut cases: Vec<BenchCase>,
+    results: &mut BenchResults,
+) -> Result<()> {
+    cases.retain(|case| case.name.contains(&plan.case_filter));
+    let mut samples: BTreeMap<&str, Vec<BenchSample>> = BTreeMap::new();
     for _ in 0..plan.rounds {
         for case in &cases {
-            samples.entry(&case.name).or_default().push((case.run)().await.about(&case.name)?);
+            samples.entry(&case.name).or_default().push((case.run)().await.context(&case.name)?);
         }
     }
     for case in &cases {
-        results.add(&case.name, median(&samples[case.name.as_str()]));
+        results.add_sample(&case.name, median(&samples[case.name.as_str()]));
     }
     Ok(())
 }
 
 /// Runs all parts of the plan.
-pub async fn run(plan: &Plan, results: &mut Results) -> Result<()> {
+pub async fn run(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
     let has = |part| plan.parts.contains(&part);
-    if plan.parts.iter().any(|part| !matches!(part, Part::Protocols | Part::Growth | Part::Regions)) {
-        let mut cluster = with_ceiling(plan.threads).await?;
-        calls::create_key(&cluster).await?;
-        if has(Part::Calls) {
-            say(format_args!("bench: calls, against empty calls"));
-            in_turns(plan, calls::cases(&cluster, plan.calls_last).await?, results).await?;
+    if plan.parts.iter().any(|part| !matches!(part, BenchPart::Protocols | BenchPart::Growth | BenchPart::Regions)) {
+        let mut cluster = start_baseline_cluster(plan.threads).await?;
+        calls::create_bench_key(&cluster).await?;
+        if has(BenchPart::Calls) {
+            print_line(format_args!("bench: calls, against empty calls"));
+            measure_alternately(plan, calls::build_cases(&cluster, plan.call_duration).await?, results).await?;
         }
-        if has(Part::Bulk) {
-            say(format_args!("bench: long messages and files, against the cipher alone"));
-            in_turns(plan, bulk::cases(&cluster, plan.calls_last).await?, results).await?;
-            bulk::speeds(results);
+        if has(BenchPart::Bulk) {
+            print_line(format_args!("bench: long messages and files, against the cipher alone"));
+            measure_alternately(plan, bulk::build_cases(&cluster, plan.call_duration).await?, results).await?;
+            bulk::add_throughput_figures(results);
         }
-        if has(Part::Algorithms) {
-            say(format_args!("bench: other algorithms, against the library alone"));
-            in_turns(plan, algorithms::cases(&cluster, plan.calls_last / 2).await?, results).await?;
+        if has(BenchPart::Algorithms) {
+            print_line(format_args!("bench: other algorithms, against the library alone"));
+            measure_alternately(plan, algorithms::build_cases(&cluster, plan.call_duration / 2).await?, results)
+                .await?;
         }
-        if has(Part::File) {
-            say(format_args!("bench: a large file, against cp"));
-            file::against_cp(plan, &cluster, results)?;
+        if has(BenchPart::File) {
+            print_line(format_args!("bench: a large file, against cp"));
+            file::measure_against_cp(plan, &cluster, results)?;
         }
-        against_etcd(plan, &mut cluster, results).await?;
+        measure_against_etcd(plan, &mut cluster, results).await?;
     }
-    if has(Part::Protocols) {
-        say(format_args!("bench: other protocols, against gRPC"));
-        protocols::against_grpc(plan, results).await?;
+    if has(BenchPart::Protocols) {
+        print_line(format_args!("bench: other protocols, against gRPC"));
+        protocols::measure_against_grpc(plan, results).await?;
     }
-    if has(Part::Growth) {
-        say(format_args!("bench: many keys"));
-        growth::keys(plan, results).await?;
+    if has(BenchPart::Growth) {
+        print_line(format_args!("bench: many keys"));
+        growth::measure_key_growth(plan, results).await?;
     }
-    if has(Part::Regions) {
-        regions::far_nodes(plan, results).await?;
-        restore::keys(plan, results).await?;
+    if has(BenchPart::Regions) {
+        regions::measure_remote_nodes(plan, results).await?;
+        restore::measure_restore(plan, results).await?;
     }
     Ok(())
 }
 
 /// Starts three open nodes that serve the baseline beside their own services.
-async fn with_ceiling(threads: usize) -> Result<Cluster> {
-    let mut cluster = Cluster::prepare(3, "bench")?;
+async fn start_baseline_cluster(threads: usize) -> Result<ProcessCluster> {
+    let mut cluster = ProcessCluster::prepare(3, "bench")?;
     for node in &mut cluster.nodes {
         node.program = "claviger-ceiling".into();
         node.environment.push(("CLAVIGERD_LIMITS_THREADS".into(), threads.to_string()));
     }
-    open(&mut cluster).await?;
+    start_and_open(&mut cluster).await?;
     Ok(cluster)
 }
 
-async fn open(cluster: &mut Cluster) -> Result<()> {
+async fn start_and_open(cluster: &mut ProcessCluster) -> Result<()> {
     cluster.start_nodes().await?;
-    cluster.init()?;
+    cluster.initialize()?;
     cluster.open().await?;
-    cluster.give_roles().await
+    cluster.grant_default_roles().await
 }
 
-async fn against_etcd(plan: &Plan, cluster: &mut Cluster, results: &mut Results) -> Result<()> {
+async fn measure_against_etcd(
+    plan: &BenchPlan,
+    cluster: &mut ProcessCluster,
+    results: &mut BenchResults,
+) -> Result<()> {
     let has = |part| plan.parts.contains(&part);
-    if !has(Part::Writes) && !has(Part::Failover) {
+    if !has(BenchPart::Writes) && !has(BenchPart::Failover) {
         return Ok(());
     }
-    let mut etcd = if Etcd::is_there() { Some(Etcd::start(plan.threads).await?) } else { None };
+    let mut etcd = if EtcdCluster::is_installed() { Some(EtcdCluster::start(plan.threads).await?) } else { None };
     if etcd.is_none() {
-        if std::env::var("CI").is_ok_and(|word| word == "true") {
+        if std::env::var("CI").is_ok_and(|value| value == "true") {
             return Err(HarnessError::new("CI=true, and there is no etcd on the path"));
         }
-        say(format_args!(
+        print_line(format_args!(
             "bench: there is no etcd on the path: writes and failovers are measured without a comparison"
         ));
     }
-    if has(Part::Writes) {
-        say(format_args!("bench: durable writes, against etcd's"));
-        let cases = writes::cases(cluster, etcd.as_ref(), plan.writes_last).await?;
-        in_turns(plan, cases, results).await?;
+    if has(BenchPart::Writes) {
+        print_line(format_args!("bench: durable writes, against etcd's"));
+        let cases = writes::build_cases(cluster, etcd.as_ref(), plan.write_duration).await?;
+        measure_alternately(plan, cases, results).await?;
     }
-    if has(Part::Failover) {
-        say(format_args!("bench: failover after killing the leader"));
-        failover::kill_leaders(plan.kills, cluster, etcd.as_mut(), results).await?;
+    if has(BenchPart::Failover) {
+        print_line(format_args!("bench: failover after killing the leader"));
+        failover::measure_failovers(plan.kills, cluster, etcd.as_mut(), results).await?;
     }
     Ok(())
 }
 
 /// Adds the target ratios for which both sides were measured.
-pub fn compare(results: &mut Results) {
+pub fn add_target_ratios(results: &mut BenchResults) {
     let cpu = |name: &str| results.sample(name).map(|sample| sample.cpu_us);
     let rate = |name: &str| results.sample(name).map(|sample| sample.rate);
     let pairs = [
@@ -204,6 +213,6 @@ pub fn compare(results: &mut Results) {
         ("writes_vs_etcd", rate("create key, 64"), rate("etcd put, 64"), 1.0, 0.5),
     ];
     for (name, of, to, aim, floor) in pairs {
-        results.ratio(name, of, to, aim, floor);
+        results.add_ratio(name, of, to, aim, floor);
     }
 }

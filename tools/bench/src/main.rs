@@ -1,8 +1,8 @@
 //! `make bench` and `make bench-region`: prints a table and writes it as JSON. Ends with status 0 when no ratio misses its floor.
 
 use clap::{Parser, ValueEnum};
-use claviger_bench::{Part, Plan, compare, run, table::Results};
-use claviger_harness::tale::say;
+use claviger_bench::{BenchPart, BenchPlan, add_target_ratios, run, table::BenchResults};
+use claviger_harness::narrator::print_line;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,7 +12,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Measures what operations cost, against a ceiling or a peer in the same run.
 #[derive(Parser)]
-struct Cli {
+struct BenchArgs {
     /// Where the figures are written.
     #[arg(long, value_name = "FILE", default_value = "bench.json")]
     out: PathBuf,
@@ -39,23 +39,23 @@ struct Cli {
     threads: usize,
     /// Parts of it alone. Without this, all but `regions`.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Part>,
+    only: Vec<BenchPart>,
 }
 
-impl Cli {
-    fn plan(&self) -> Plan {
+impl BenchArgs {
+    fn to_plan(&self) -> BenchPlan {
         let mut parts = self.only.clone();
         if parts.is_empty() {
-            parts.extend(Part::value_variants().iter().filter(|part| **part != Part::Regions));
+            parts.extend(BenchPart::value_variants().iter().filter(|part| **part != BenchPart::Regions));
         }
-        Plan {
+        BenchPlan {
             rounds: self.rounds,
-            calls_last: Duration::from_millis(self.calls_ms),
-            writes_last: Duration::from_millis(self.writes_ms),
+            call_duration: Duration::from_millis(self.calls_ms),
+            write_duration: Duration::from_millis(self.writes_ms),
             kills: self.kills,
             keys: self.keys.clone(),
             parts,
-            named: self.named.clone(),
+            case_filter: self.named.clone(),
             threads: self.threads,
         }
     }
@@ -63,20 +63,20 @@ impl Cli {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let cli = Cli::parse();
-    let mut results = Results::default();
-    let ran = run(&cli.plan(), &mut results).await;
-    compare(&mut results);
-    say(format_args!("{results}"));
-    let written = ran.and_then(|()| results.write(&cli.out));
-    if let Err(trouble) = written {
-        say(format_args!("bench: FAILED: {trouble}"));
+    let cli = BenchArgs::parse();
+    let mut results = BenchResults::default();
+    let result = run(&cli.to_plan(), &mut results).await;
+    add_target_ratios(&mut results);
+    print_line(format_args!("{results}"));
+    let written = result.and_then(|()| results.write_json(&cli.out));
+    if let Err(error) = written {
+        print_line(format_args!("bench: FAILED: {error}"));
         return ExitCode::FAILURE;
     }
-    let missed = results.missed();
+    let missed = results.missed_ratios();
     if missed.is_empty() {
         return ExitCode::SUCCESS;
     }
-    say(format_args!("bench: below the floor: {}", missed.join(", ")));
+    print_line(format_args!("bench: below the floor: {}", missed.join(", ")));
     ExitCode::FAILURE
 }

@@ -2,17 +2,17 @@
 //! and HTTP/1.1 need one connection per call in flight.
 
 use super::calls::{self, KEY};
-use super::meter::measure;
-use super::{Case, Plan, Results, Target, in_turns};
+use super::meter::measure_calls;
+use super::{BenchCase, BenchPlan, BenchResults, BenchTarget, measure_alternately};
 use claviger_google::v1::{self as google, key_management_service_client::KeyManagementServiceClient};
-use claviger_harness::cluster::Cluster;
-use claviger_harness::error::{About, Result};
-use claviger_harness::pki::uri;
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::error::{ErrorContext, Result};
+use claviger_harness::pki::identity_uri;
 use claviger_harness::process::{LOOK_EVERY, Process};
 use claviger_harness::tool::binary;
 use claviger_harness::{flood, ports};
 use claviger_kmip::Tag;
-use claviger_kmip::ttlv::Item;
+use claviger_kmip::ttlv::TtlvItem;
 use claviger_proto::v1::{self, crypto_client::CryptoClient};
 use std::net::SocketAddrV4;
 use std::process::Command;
@@ -24,8 +24,8 @@ use tonic::transport::{Channel, Endpoint};
 const IN_FLIGHT: usize = 16;
 const DATA: &[u8] = &[0; 32];
 
-pub async fn against_grpc(plan: &Plan, results: &mut Results) -> Result<()> {
-    let (mut cluster, mut addresses) = (Cluster::prepare(3, "protocols")?, Vec::new());
+pub async fn measure_against_grpc(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
+    let (mut cluster, mut addresses) = (ProcessCluster::prepare(3, "protocols")?, Vec::new());
     for node in &mut cluster.nodes {
         let (kmip, transit) = (ports::free()?, ports::free()?);
         let settings = [
@@ -37,89 +37,92 @@ pub async fn against_grpc(plan: &Plan, results: &mut Results) -> Result<()> {
         node.environment.extend(settings.map(|(name, value)| (format!("CLAVIGERD_{name}"), value)));
         addresses.push((kmip, transit));
     }
-    super::open(&mut cluster).await?;
-    calls::create_key(&cluster).await?;
+    super::start_and_open(&mut cluster).await?;
+    calls::create_bench_key(&cluster).await?;
     cluster.tool(&cluster.administrator).must(&[
         "role",
         "grant",
-        &uri("service", "billing"),
+        &identity_uri("service", "billing"),
         "--objects",
         "default=create,use",
     ])?;
     let object = cluster.tool(&cluster.service).must(&["object", "create", "bench", "--output", "json"])?.json()?;
-    let (leader, _) = cluster.leader(None).await?;
-    let ((kmip, transit), target) =
-        (addresses[leader as usize - 1], Target::node(&cluster, leader, &cluster.service, plan.calls_last).await?);
+    let (leader, _) = cluster.wait_for_leader(None).await?;
+    let ((kmip, transit), target) = (
+        addresses[leader as usize - 1],
+        BenchTarget::connect(&cluster, leader, &cluster.service, plan.call_duration).await?,
+    );
     let (plugin, channel) = start_plugin(&cluster, leader).await?;
-    let mut through_plugin = Target { channel, ..target.clone() };
+    let mut through_plugin = BenchTarget { channel, ..target.clone() };
     through_plugin.servers.0.push(plugin.pid());
     let cases = vec![
-        target.case(name("gRPC"), IN_FLIGHT, |channel, _| async move {
+        target.case(case_name("gRPC"), IN_FLIGHT, |channel, _| async move {
             let request = v1::EncryptRequest { name: KEY.into(), plaintext: DATA.into(), ..Default::default() };
             Ok(CryptoClient::new(channel).encrypt(request).await.map(drop)?)
         }),
-        target.case(name("Google"), IN_FLIGHT, |channel, _| async move {
+        target.case(case_name("Google"), IN_FLIGHT, |channel, _| async move {
             let name =
                 KEY.replace("tenants/default/keys", "projects/default/locations/global/keyRings/default/cryptoKeys");
             let request = google::EncryptRequest { name, plaintext: DATA.into(), ..Default::default() };
             Ok(KeyManagementServiceClient::new(channel).encrypt(request).await.map(drop)?)
         }),
-        raw_case(&cluster, &target, "Transit", transit, transit_request(), |answer| {
+        raw_tls_case(&cluster, &target, "Transit", transit, transit_request(), |answer| {
             answer.starts_with(b"HTTP/1.1 200") && answer.ends_with(b"}")
         })
         .await?,
-        raw_case(
+        raw_tls_case(
             &cluster,
             &target,
             "KMIP",
             kmip,
-            kmip_request(object["object"]["id"].as_str().about("no id")?),
+            kmip_request(object["object"]["id"].as_str().context("no id")?),
             |answer| {
-                Item::decode(answer).is_ok_and(|message| {
-                    message.all(Tag::BatchItem).any(|item| item.find(Tag::ResponsePayload).is_some())
+                TtlvItem::decode(answer).is_ok_and(|message| {
+                    message.find_all(Tag::BatchItem).any(|item| item.find(Tag::ResponsePayload).is_some())
                 })
             },
         )
         .await?,
-        through_plugin.case(name("the Kubernetes plugin"), IN_FLIGHT, |channel, _| async move {
+        through_plugin.case(case_name("the Kubernetes plugin"), IN_FLIGHT, |channel, _| async move {
             // prost writes bytes as a message with one field, which is the plaintext here.
             let (mut grpc, codec) =
                 (tonic::client::Grpc::new(channel), tonic_prost::ProstCodec::<Vec<u8>, Vec<u8>>::default());
-            grpc.ready().await.about("the plugin")?;
+            grpc.ready().await.context("the plugin")?;
             let path = "/v2.KeyManagementService/Encrypt".parse().expect("a constant path");
             Ok(grpc.unary(tonic::Request::new(DATA.to_vec()), path, codec).await.map(drop)?)
         }),
     ];
-    in_turns(plan, cases, results).await
+    measure_alternately(plan, cases, results).await
 }
 
-fn name(protocol: &str) -> String {
+fn case_name(protocol: &str) -> String {
     format!("encrypt through {protocol}, {IN_FLIGHT}")
 }
 
-async fn start_plugin(cluster: &Cluster, node: u64) -> Result<(Process, Channel)> {
+async fn start_plugin(cluster: &ProcessCluster, node: u64) -> Result<(Process, Channel)> {
     let (socket, mut command) = (cluster.folder.join("kms.sock"), Command::new(binary("claviger-kms-plugin")?));
-    cluster.tool_at(node, &cluster.service)?.surround(command.args(["--key", KEY, "--socket"]).arg(&socket));
+    cluster.tool_at(node, &cluster.service)?.apply_env(command.args(["--key", KEY, "--socket"]).arg(&socket));
     let mut plugin = Process::start(&cluster.folder, "plugin", &mut command)?;
-    while !socket.exists() && plugin.ended()?.is_none() {
+    while !socket.exists() && plugin.exit_status()?.is_none() {
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    Ok((plugin, Endpoint::from_shared(format!("unix://{}", socket.display())).about("the socket")?.connect_lazy()))
+    Ok((plugin, Endpoint::from_shared(format!("unix://{}", socket.display())).context("the socket")?.connect_lazy()))
 }
 
 /// A case that repeats the same request bytes. Each response arrives in one TLS record.
-async fn raw_case(
-    cluster: &Cluster,
-    target: &Target,
+async fn raw_tls_case(
+    cluster: &ProcessCluster,
+    target: &BenchTarget,
     protocol: &str,
     address: SocketAddrV4,
     request: Vec<u8>,
-    is_good: fn(&[u8]) -> bool,
-) -> Result<Case> {
+    is_success: fn(&[u8]) -> bool,
+) -> Result<BenchCase> {
     let mut connections = Vec::new();
     for _ in 0..IN_FLIGHT {
-        connections
-            .push(Mutex::new(flood::connect(address, &cluster.callers.cert(), &cluster.service, b"http/1.1").await?));
+        connections.push(Mutex::new(
+            flood::connect_tls(address, &cluster.callers.cert_path(), &cluster.service, b"http/1.1").await?,
+        ));
     }
     let (shared, target) = (Arc::new((connections, request)), target.clone());
     let exchange = move |worker: usize, _| {
@@ -128,12 +131,12 @@ async fn raw_case(
             let (mut connection, mut answer) = (shared.0[worker].lock().await, [0; 1_024]);
             connection.write_all(&shared.1).await?;
             let length = connection.read(&mut answer).await?;
-            is_good(&answer[..length]).then_some(()).about("the encryption failed")
+            is_success(&answer[..length]).then_some(()).context("the encryption failed")
         }
     };
-    Ok(Case::new(name(protocol), move || {
+    Ok(BenchCase::new(case_name(protocol), move || {
         let (target, exchange) = (target.clone(), exchange.clone());
-        async move { measure(&target.servers, IN_FLIGHT, target.lasts, exchange).await }
+        async move { measure_calls(&target.servers, IN_FLIGHT, target.duration, exchange).await }
     }))
 }
 

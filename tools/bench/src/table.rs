@@ -1,8 +1,8 @@
 //! The results, as a table for people and as JSON for programs.
 
-use super::failover::ELECTIONS;
-use super::meter::Sample;
-use claviger_harness::error::{About, Result};
+use super::failover::ELECTION_TIMEOUTS_NOTE;
+use super::meter::BenchSample;
+use claviger_harness::error::{ErrorContext, Result};
 use serde_json::{Map, Value, json};
 use std::fmt;
 use std::path::Path;
@@ -17,32 +17,39 @@ struct Ratio {
 
 /// Everything that was measured so far.
 #[derive(Default)]
-pub struct Results {
-    samples: Vec<(String, Sample)>,
+pub struct BenchResults {
+    samples: Vec<(String, BenchSample)>,
     figures: Vec<(String, f64, &'static str)>,
     ratios: Vec<Ratio>,
 }
 
-impl Results {
+impl BenchResults {
     /// Adds a measurement.
-    pub fn add(&mut self, name: &str, sample: Sample) {
+    pub fn add_sample(&mut self, name: &str, sample: BenchSample) {
         self.samples.push((name.to_owned(), sample));
     }
 
     /// Adds a single figure with its unit.
-    pub fn figure(&mut self, name: impl Into<String>, value: f64, unit: &'static str) {
+    pub fn add_figure(&mut self, name: impl Into<String>, value: f64, unit: &'static str) {
         self.figures.push((name.into(), value, unit));
     }
 
     /// The measurement of that name.
-    pub fn sample(&self, name: &str) -> Option<&Sample> {
+    pub fn sample(&self, name: &str) -> Option<&BenchSample> {
         self.samples.iter().find(|(other, _)| other == name).map(|(_, sample)| sample)
     }
 
     /// Adds the ratio `numerator / denominator`, if both were measured. A floor above the aim means that smaller is
     /// better.
-    pub fn ratio(&mut self, name: &'static str, of: Option<f64>, to: Option<f64>, aim: f64, floor: f64) {
-        if let (Some(of), Some(to)) = (of, to)
+    pub fn add_ratio(
+        &mut self,
+        name: &'static str,
+        numerator: Option<f64>,
+        denominator: Option<f64>,
+        aim: f64,
+        floor: f64,
+    ) {
+        if let (Some(of), Some(to)) = (numerator, denominator)
             && to > 0.0
         {
             self.ratios.push(Ratio { name, value: of / to, aim, floor });
@@ -50,12 +57,12 @@ impl Results {
     }
 
     /// Names of the ratios that miss their floor.
-    pub fn missed(&self) -> Vec<&'static str> {
-        self.ratios.iter().filter(|ratio| !ratio.holds(ratio.floor)).map(|ratio| ratio.name).collect()
+    pub fn missed_ratios(&self) -> Vec<&'static str> {
+        self.ratios.iter().filter(|ratio| !ratio.meets_bound(ratio.floor)).map(|ratio| ratio.name).collect()
     }
 
     /// Writes everything as JSON.
-    pub fn write(&self, file: &Path) -> Result<()> {
+    pub fn write_json(&self, file: &Path) -> Result<()> {
         let samples: Map<String, Value> =
             self.samples.iter().map(|(name, sample)| (name.clone(), json!(sample))).collect();
         let figures: Map<String, Value> = self
@@ -68,27 +75,27 @@ impl Results {
             .iter()
             .map(|r| (r.name.to_owned(), json!({ "value": r.value, "aim": r.aim, "floor": r.floor })))
             .collect();
-        let all = json!({ "setting": setting(), "samples": samples, "figures": figures, "ratios": ratios });
-        std::fs::write(file, format!("{all:#}\n")).about(file.display())
+        let all = json!({ "setting": environment_json(), "samples": samples, "figures": figures, "ratios": ratios });
+        std::fs::write(file, format!("{all:#}\n")).context(file.display())
     }
 }
 
 /// The conditions that the results depend on, other than the code.
-fn setting() -> Value {
+fn environment_json() -> Value {
     json!({
         "processors": std::thread::available_parallelism().map_or(0, usize::from),
         "assertions": cfg!(debug_assertions),
-        "elections": ELECTIONS,
+        "elections": ELECTION_TIMEOUTS_NOTE,
     })
 }
 
 impl Ratio {
-    fn holds(&self, bound: f64) -> bool {
+    fn meets_bound(&self, bound: f64) -> bool {
         if self.floor > self.aim { self.value <= bound } else { self.value >= bound }
     }
 
     fn verdict(&self) -> &'static str {
-        match (self.holds(self.aim), self.holds(self.floor)) {
+        match (self.meets_bound(self.aim), self.meets_bound(self.floor)) {
             (true, _) => "meets the aim",
             (false, true) => "above the floor",
             (false, false) => "BELOW THE FLOOR",
@@ -96,7 +103,7 @@ impl Ratio {
     }
 }
 
-impl fmt::Display for Results {
+impl fmt::Display for BenchResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:<58} {:>9} {:>9} {:>9} {:>9} {:>9}", "", "ops/s", "p50 us", "p99 us", "CPU us", "of target")?;
         for (name, s) in &self.samples {
@@ -121,14 +128,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ratios_are_held_against_aim_and_floor_whichever_way_is_better() {
-        let mut results = Results::default();
-        results.ratio("more", Some(0.7), Some(1.0), 0.8, 0.6);
-        results.ratio("less", Some(0.7), Some(1.0), 0.5, 1.0);
-        results.ratio("too little", Some(0.5), Some(1.0), 0.8, 0.6);
-        results.ratio("too much", Some(1.5), Some(1.0), 0.5, 1.0);
-        results.ratio("unknown", None, Some(1.0), 0.5, 1.0);
-        assert_eq!(results.missed(), ["too little", "too much"]);
+    fn ratios_are_checked_against_their_floor_in_both_directions() {
+        let mut results = BenchResults::default();
+        results.add_ratio("more", Some(0.7), Some(1.0), 0.8, 0.6);
+        results.add_ratio("less", Some(0.7), Some(1.0), 0.5, 1.0);
+        results.add_ratio("too little", Some(0.5), Some(1.0), 0.8, 0.6);
+        results.add_ratio("too much", Some(1.5), Some(1.0), 0.5, 1.0);
+        results.add_ratio("unknown", None, Some(1.0), 0.5, 1.0);
+        assert_eq!(results.missed_ratios(), ["too little", "too much"]);
         assert!(results.to_string().contains("above the floor"));
     }
 }

@@ -1,11 +1,11 @@
 //! Measures durable writes against etcd's. Both have three nodes, mutual TLS and default syncing, use the same disk,
 //! and are called at their leader.
 
-use super::etcd::{self, Etcd};
-use super::meter::Servers;
-use super::{Case, Target};
+use super::etcd::{self, EtcdCluster};
+use super::meter::ServerPids;
+use super::{BenchCase, BenchTarget};
 use bytes::Bytes;
-use claviger_harness::cluster::Cluster;
+use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::error::Result;
 use claviger_proto::v1::{CreateKeyRequest, keys_client::KeysClient};
 use std::sync::Arc;
@@ -19,29 +19,33 @@ const IN_FLIGHT: [usize; 4] = [1, 16, 64, 256];
 const VALUE_BYTES: usize = 1_024;
 
 /// Key creations, and puts if etcd is available.
-pub async fn cases(cluster: &Cluster, peer: Option<&Etcd>, lasts: Duration) -> Result<Vec<Case>> {
-    let (leader, _) = cluster.leader(None).await?;
-    let ours = Target::node(cluster, leader, &cluster.administrator, lasts).await?;
+pub async fn build_cases(
+    cluster: &ProcessCluster,
+    peer: Option<&EtcdCluster>,
+    duration: Duration,
+) -> Result<Vec<BenchCase>> {
+    let (leader, _) = cluster.wait_for_leader(None).await?;
+    let ours = BenchTarget::connect(cluster, leader, &cluster.administrator, duration).await?;
     let theirs = match peer {
-        Some(etcd) => Some(etcd_leader(etcd, lasts).await?),
+        Some(etcd) => Some(connect_to_etcd_leader(etcd, duration).await?),
         None => None,
     };
     let pair = |in_flight| {
-        let creating = creations(&format!("create key, {in_flight}"), &format!("k{in_flight}"), in_flight, &ours);
-        std::iter::once(creating).chain(theirs.as_ref().map(|theirs| puts(in_flight, theirs)))
+        let creating = create_key_case(&format!("create key, {in_flight}"), &format!("k{in_flight}"), in_flight, &ours);
+        std::iter::once(creating).chain(theirs.as_ref().map(|theirs| etcd_put_case(in_flight, theirs)))
     };
     Ok(IN_FLIGHT.into_iter().flat_map(pair).collect())
 }
 
-async fn etcd_leader(etcd: &Etcd, lasts: Duration) -> Result<Target> {
-    let leader = etcd.leader().await?;
+async fn connect_to_etcd_leader(etcd: &EtcdCluster, duration: Duration) -> Result<BenchTarget> {
+    let leader = etcd.find_leader().await?;
     let mut pids = etcd.pids();
     pids.rotate_left(leader);
-    Ok(Target { channel: etcd.channel(leader).await?, servers: Servers(pids), lasts })
+    Ok(BenchTarget { channel: etcd.connect(leader).await?, servers: ServerPids(pids), duration })
 }
 
 /// A case that creates keys whose names begin with `prefix`.
-pub(super) fn creations(name: &str, prefix: &str, in_flight: usize, target: &Target) -> Case {
+pub(super) fn create_key_case(name: &str, prefix: &str, in_flight: usize, target: &BenchTarget) -> BenchCase {
     let (number, prefix) = (Arc::new(AtomicU64::new(0)), prefix.to_owned());
     target.case(name, in_flight, move |channel, _| {
         let name = format!("tenants/bench/keys/{prefix}-{}", number.fetch_add(1, Ordering::Relaxed));
@@ -52,7 +56,7 @@ pub(super) fn creations(name: &str, prefix: &str, in_flight: usize, target: &Tar
     })
 }
 
-fn puts(in_flight: usize, target: &Target) -> Case {
+fn etcd_put_case(in_flight: usize, target: &BenchTarget) -> BenchCase {
     let (number, value) = (Arc::new(AtomicU64::new(0)), Bytes::from(vec![7; VALUE_BYTES]));
     target.case(format!("etcd put, {in_flight}"), in_flight, move |channel, _| {
         let key = format!("k{in_flight}-{}", number.fetch_add(1, Ordering::Relaxed));

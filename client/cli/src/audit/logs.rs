@@ -1,6 +1,6 @@
 //! Reads the audit logs of all nodes as one, in the order of time.
 
-use crate::display::names;
+use crate::display::join_short_names;
 use crate::failure::Failure;
 use claviger_client::{Client, Endpoint, Error, v1};
 use futures_util::future::join_all;
@@ -8,47 +8,48 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// One search, at every node in `--addr`.
-pub struct Logs {
+pub struct MergedLogs {
     client: Client,
     search: v1::AuditSearch,
-    logs: Vec<Log>,
+    logs: Vec<NodeLog>,
     /// The nodes that have answered.
     pub nodes: BTreeSet<u64>,
 }
 
 /// What a search has not covered.
 #[derive(Default)]
-pub struct Uncovered {
+pub struct SearchGaps {
     /// A sentence about nodes that have left the cluster, if there are any.
     pub retired: Option<String>,
     /// Why records of present members are missing; empty if none are.
     pub missing: Vec<String>,
 }
 
-impl Uncovered {
+impl SearchGaps {
     /// Fails if records of a member are missing.
-    pub fn check(&self) -> Result<(), Failure> {
+    pub fn check_complete(&self) -> Result<(), Failure> {
         match self.missing.is_empty() {
             true => Ok(()),
             false => Err(Failure::new(format!("this answer is incomplete: {}", self.missing.join("; ")))
-                .next("name every member in --addr or CLAVIGER_ADDR; ask again when all of them answer")),
+                .with_next_step("name every member in --addr or CLAVIGER_ADDR; ask again when all of them answer")),
         }
     }
 }
 
-impl Logs {
+impl MergedLogs {
     /// Fails only if no node answers.
-    pub async fn search(client: &Client, search: v1::AuditSearch) -> Result<Logs, Failure> {
-        let mut logs: Vec<Log> = client.each().into_iter().map(|(endpoint, node)| Log::new(endpoint, node)).collect();
+    pub async fn search(client: &Client, search: v1::AuditSearch) -> Result<MergedLogs, Failure> {
+        let mut logs: Vec<NodeLog> =
+            client.each().into_iter().map(|(endpoint, node)| NodeLog::new(endpoint, node)).collect();
         // A long search may take its whole deadline. Only nodes that accept no connection are given up early.
         let first = client.ask_each(Duration::MAX, |node| {
             let search = search.clone();
             async move { node.search_audit(search).await }
         });
         for (log, (_, found)) in logs.iter_mut().zip(first.await) {
-            log.accept(found);
+            log.store_response(found);
         }
-        join_all(logs.iter_mut().map(|log| log.read_on(&search))).await;
+        join_all(logs.iter_mut().map(|log| log.fill_buffer(&search))).await;
         if logs.iter().all(|log| log.failure.is_some()) {
             let failure = logs.into_iter().find_map(|log| log.failure);
             return Err(failure.unwrap_or_else(|| Failure::new("no node was asked")));
@@ -56,15 +57,16 @@ impl Logs {
         // Two addresses may lead to one node.
         let mut nodes = BTreeSet::new();
         logs.retain(|log| log.failure.is_some() || nodes.insert(log.node));
-        Ok(Logs { client: client.clone(), search, logs, nodes })
+        Ok(MergedLogs { client: client.clone(), search, logs, nodes })
     }
 
     /// The oldest record that was not returned yet.
-    pub async fn next(&mut self) -> Option<v1::AuditPage> {
+    pub async fn next_record(&mut self) -> Option<v1::AuditPage> {
         let waiting = self.logs.iter_mut().filter(|log| log.records.is_empty() && !log.ended);
-        join_all(waiting.map(|log| log.read_on(&self.search))).await;
-        let at = |log: &Log| log.records.front()?.time.map(|time| (time.seconds, time.nanos));
-        let first = self.logs.iter_mut().filter(|log| !log.records.is_empty()).min_by_key(|log| at(log))?;
+        join_all(waiting.map(|log| log.fill_buffer(&self.search))).await;
+        let first_record_time = |log: &NodeLog| log.records.front()?.time.map(|time| (time.seconds, time.nanos));
+        let first =
+            self.logs.iter_mut().filter(|log| !log.records.is_empty()).min_by_key(|log| first_record_time(log))?;
         first.records.pop_front()
     }
 
@@ -74,15 +76,15 @@ impl Logs {
     }
 
     /// How many records the nodes have read so far, matching or not.
-    pub fn looked_at(&self) -> u64 {
-        self.logs.iter().map(|log| log.looked_at).sum()
+    pub fn scanned_count(&self) -> u64 {
+        self.logs.iter().map(|log| log.scanned_count).sum()
     }
 
     /// Compares the nodes that have answered so far with the members of the cluster.
-    pub async fn uncovered(&self) -> Uncovered {
-        let failed: Vec<(&Log, &Failure)> =
+    pub async fn find_gaps(&self) -> SearchGaps {
+        let failed: Vec<(&NodeLog, &Failure)> =
             self.logs.iter().filter_map(|log| Some((log, log.failure.as_ref()?))).collect();
-        let is_whole = |node: &u64| self.nodes.contains(node) && failed.iter().all(|(log, _)| log.node != *node);
+        let is_complete = |node: &u64| self.nodes.contains(node) && failed.iter().all(|(log, _)| log.node != *node);
         let mut missing = Vec::new();
         let members = match self.client.newest_cluster_status().await {
             Ok(status) => status.nodes,
@@ -93,68 +95,72 @@ impl Logs {
         };
         let (left, present): (Vec<_>, Vec<_>) =
             members.iter().partition(|member| member.wanted() == v1::MemberRole::Retired);
-        let unasked: Vec<&u64> = left.iter().map(|member| &member.node).filter(|node| !is_whole(node)).collect();
+        let unasked: Vec<&u64> = left.iter().map(|member| &member.node).filter(|node| !is_complete(node)).collect();
         let retired = (!unasked.is_empty()).then(|| {
-            let nodes = numbered(unasked.into_iter());
+            let nodes = format_nodes(unasked.into_iter());
             format!("{nodes} left the cluster: what was recorded there is not in this answer, but in the files audit-* on that disk")
         });
-        let silent: Vec<&u64> = present.iter().map(|member| &member.node).filter(|node| !is_whole(node)).collect();
+        let silent: Vec<&u64> = present.iter().map(|member| &member.node).filter(|node| !is_complete(node)).collect();
         if !silent.is_empty() {
-            missing.push(format!("records of {} are missing", numbered(silent.into_iter())));
+            missing.push(format!("records of {} are missing", format_nodes(silent.into_iter())));
         }
         // An address that does not answer cannot be mapped to a node. If every member has answered at another address,
         // no records are missing.
         if !missing.is_empty() {
             missing.extend(failed.iter().map(|(log, failure)| format!("{}: {}", log.endpoint, failure.message)));
         }
-        Uncovered { retired, missing }
+        SearchGaps { retired, missing }
     }
 }
 
 /// `node 2`, or `nodes 1, 2 and 3`.
-pub fn numbered<'a>(nodes: impl Iterator<Item = &'a u64>) -> String {
+pub fn format_nodes<'a>(nodes: impl Iterator<Item = &'a u64>) -> String {
     let nodes: Vec<String> = nodes.map(u64::to_string).collect();
-    format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, names(&nodes))
+    format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, join_short_names(&nodes))
 }
 
 /// The log of one node, as far as it was read.
-struct Log {
+struct NodeLog {
     endpoint: Endpoint,
     client: Client,
     node: u64,
     /// Records that were found and not shown yet.
     records: VecDeque<v1::AuditPage>,
-    looked_at: u64,
+    scanned_count: u64,
     page_token: bytes::Bytes,
     ended: bool,
     failure: Option<Failure>,
 }
 
-impl Log {
-    fn new(endpoint: Endpoint, client: Client) -> Log {
+impl NodeLog {
+    fn new(endpoint: Endpoint, client: Client) -> NodeLog {
         let (records, page_token) = (VecDeque::new(), bytes::Bytes::new());
-        Log { endpoint, client, node: 0, records, looked_at: 0, page_token, ended: false, failure: None }
+        NodeLog { endpoint, client, node: 0, records, scanned_count: 0, page_token, ended: false, failure: None }
     }
 
     /// Fetches records until there is one to show, or the log ends.
-    async fn read_on(&mut self, search: &v1::AuditSearch) {
+    async fn fill_buffer(&mut self, search: &v1::AuditSearch) {
         while self.records.is_empty() && !self.ended {
-            let ask = v1::AuditSearch { page_token: self.page_token.clone(), ..search.clone() };
-            let found = self.client.search_audit(ask).await;
-            self.accept(found);
+            let request = v1::AuditSearch { page_token: self.page_token.clone(), ..search.clone() };
+            let found = self.client.search_audit(request).await;
+            self.store_response(found);
         }
     }
 
-    fn accept(&mut self, found: Result<(Vec<v1::AuditPage>, Option<v1::AuditSearched>), Error>) {
+    fn store_response(&mut self, found: Result<(Vec<v1::AuditPage>, Option<v1::AuditSearched>), Error>) {
         let found = found.map_err(Failure::from).and_then(|(records, searched)| {
-            let searched = searched.ok_or_else(too_old)?;
-            if self.node == 0 || self.node == searched.node { Ok((records, searched)) } else { Err(other_node()) }
+            let searched = searched.ok_or_else(search_unsupported_error)?;
+            if self.node == 0 || self.node == searched.node {
+                Ok((records, searched))
+            } else {
+                Err(node_changed_error())
+            }
         });
         match found {
             Ok((records, searched)) => {
                 self.records = records.into();
                 (self.node, self.page_token) = (searched.node, searched.next_page_token);
-                self.looked_at += searched.pages;
+                self.scanned_count += searched.pages;
                 self.ended = self.page_token.is_empty();
             }
             Err(failure) => (self.failure, self.ended) = (Some(failure), true),
@@ -162,12 +168,12 @@ impl Log {
     }
 }
 
-fn too_old() -> Failure {
+fn search_unsupported_error() -> Failure {
     Failure::new("its release cannot search its log")
-        .next("upgrade the node; `claviger audit tail` shows its last 1,000 records")
+        .with_next_step("upgrade the node; `claviger audit tail` shows its last 1,000 records")
 }
 
 /// A new connection to the address of a load balancer may reach another node.
-fn other_node() -> Failure {
-    Failure::new("another node answers at this address now").next("give the nodes' own addresses")
+fn node_changed_error() -> Failure {
+    Failure::new("another node answers at this address now").with_next_step("give the nodes' own addresses")
 }

@@ -1,12 +1,12 @@
 //! `claviger audit search`: searches the logs of all nodes, and shows the records in the order of time.
 
-use super::logs::{Logs, numbered};
+use super::logs::{MergedLogs, format_nodes};
 use crate::clock;
-use crate::display::{counted, page_csv, page_json, page_line, time};
+use crate::display::{audit_record_csv, audit_record_json, audit_record_line, format_timestamp, pluralize};
 use crate::failure::Failure;
-use crate::key::is_missing;
-use crate::output::{Format, Out, Report, raw, warn};
-use crate::settings::Settings;
+use crate::key::is_key_missing;
+use crate::output::{CommandReport, OutputFormat, Printer, warn, write_stdout};
+use crate::settings::CliSettings;
 use clap::Args;
 use claviger_client::v1;
 use claviger_core::name::Identity;
@@ -30,7 +30,7 @@ Examples:
   claviger audit search --caller spiffe://example.org/claviger/service/app --output csv";
 
 /// Calls that change rights.
-pub const RIGHTS: [Operation; 5] = [
+pub const RIGHTS_OPERATIONS: [Operation; 5] = [
     Operation::Initialize,
     Operation::SetRole,
     Operation::DeleteRole,
@@ -40,7 +40,7 @@ pub const RIGHTS: [Operation; 5] = [
 
 /// What is looked for.
 #[derive(Args, Default)]
-pub struct Search {
+pub struct SearchArgs {
     /// Records about this key, and about rights to use it; or about a KMIP object, as tenants/TENANT/objects/ID.
     #[arg(long, value_name = "NAME")]
     pub key: Option<String>,
@@ -67,35 +67,37 @@ pub struct Search {
     pub until: Option<String>,
 }
 
-pub async fn run(ask: &Search, settings: &Settings, out: &Out) -> Result<Report, Failure> {
-    let search = asked(ask, settings, clock::now())?;
+pub async fn run(args: &SearchArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
+    let search = build_search(args, settings, clock::now())?;
     let client = settings.client()?;
-    let mut logs = Logs::search(&client, search.clone()).await?;
-    if settings.output == Format::Csv {
-        raw(format!("{}\r\n", crate::display::CSV_HEAD).as_bytes())?;
+    let mut logs = MergedLogs::search(&client, search.clone()).await?;
+    if settings.output == OutputFormat::Csv {
+        write_stdout(format!("{}\r\n", crate::display::CSV_HEADER).as_bytes())?;
     }
     let mut found = 0_u64;
-    while let Some(record) = logs.next().await {
+    while let Some(record) = logs.next_record().await {
         match settings.output {
-            Format::Csv => raw(format!("{}\r\n", page_csv(&record)).as_bytes())?,
-            Format::Table | Format::Json => out.show(&Report::new(page_json(&record), page_line(&record)))?,
+            OutputFormat::Csv => write_stdout(format!("{}\r\n", audit_record_csv(&record)).as_bytes())?,
+            OutputFormat::Table | OutputFormat::Json => {
+                out.print(&CommandReport::new(audit_record_json(&record), audit_record_line(&record)))?
+            }
         }
         found += 1;
     }
     warn(&format!(
         "found {found} of {}; searched {}",
-        counted(logs.looked_at(), "record"),
-        described(&search, &logs.nodes)
+        pluralize(logs.scanned_count(), "record"),
+        describe_search(&search, &logs.nodes)
     ));
-    if found == 0 && !search.key.is_empty() && is_missing(&client, &search.key).await {
+    if found == 0 && !search.key.is_empty() && is_key_missing(&client, &search.key).await {
         warn(&format!("there is no key {} now", search.key));
     }
-    let uncovered = logs.uncovered().await;
-    uncovered.retired.iter().for_each(|sentence| warn(sentence));
-    uncovered.check().map(|()| Report::silent())
+    let gaps = logs.find_gaps().await;
+    gaps.retired.iter().for_each(|sentence| warn(sentence));
+    gaps.check_complete().map(|()| CommandReport::silent())
 }
 
-pub fn asked(ask: &Search, settings: &Settings, now: UnixMs) -> Result<v1::AuditSearch, Failure> {
+pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> Result<v1::AuditSearch, Failure> {
     let identity = |uri: &Option<String>, option: &str| match uri {
         Some(uri) => {
             let parsed = uri.parse::<Identity>().map(|identity| identity.to_string());
@@ -104,38 +106,37 @@ pub fn asked(ask: &Search, settings: &Settings, now: UnixMs) -> Result<v1::Audit
         None => Ok(String::new()),
     };
     let mut operations = Vec::new();
-    for word in &ask.operations {
-        operations.extend(calls(word)?);
+    for word in &args.operations {
+        operations.extend(parse_operations(word)?);
     }
-    if ask.rights {
-        operations.extend(RIGHTS);
+    if args.rights {
+        operations.extend(RIGHTS_OPERATIONS);
     }
-    let since = instant(&ask.since, "--since", now)?;
-    let until = ask.until.as_ref().map(|until| instant(until, "--until", now)).transpose()?;
+    let since = parse_time(&args.since, "--since", now)?;
+    let until = args.until.as_ref().map(|until| parse_time(until, "--until", now)).transpose()?;
     if until.as_ref().is_some_and(|until| (until.seconds, until.nanos) <= (since.seconds, since.nanos)) {
-        return Err(
-            Failure::new("--until must be later than --since").next("without --since, the search covers 7 days")
-        );
+        return Err(Failure::new("--until must be later than --since")
+            .with_next_step("without --since, the search covers 7 days"));
     }
     Ok(v1::AuditSearch {
         since: Some(since),
         until,
-        key: match &ask.key {
+        key: match &args.key {
             Some(key) if key.parse::<claviger_core::object::ObjectPath>().is_err() => {
                 settings.key_name(key)?.to_string()
             }
             object => object.clone().unwrap_or_default(),
         },
-        role: identity(&ask.role, "--role")?,
-        caller: identity(&ask.caller, "--caller")?,
-        operations: operations.iter().map(|call| call.word().into()).collect(),
-        refused: ask.refused,
+        role: identity(&args.role, "--role")?,
+        caller: identity(&args.caller, "--caller")?,
+        operations: operations.iter().map(|call| call.as_str().into()).collect(),
+        refused: args.refused,
         page_token: Default::default(),
     })
 }
 
 /// The operations that a word on the command line stands for.
-fn calls(word: &str) -> Result<Vec<Operation>, Failure> {
+fn parse_operations(word: &str) -> Result<Vec<Operation>, Failure> {
     let plain = word.to_lowercase().replace(['-', '_'], "");
     match plain.as_str() {
         // A caller who re-encrypts a ciphertext under a key of their own can read it.
@@ -159,15 +160,16 @@ fn calls(word: &str) -> Result<Vec<Operation>, Failure> {
         }
         _ => {}
     }
-    let known = Operation::ALL.iter().find(|call| call.word().to_lowercase() == plain);
+    let known = Operation::ALL.iter().find(|call| call.as_str().to_lowercase() == plain);
     known.map(|call| vec![*call]).ok_or_else(|| {
-        let all: Vec<&str> = Operation::ALL.iter().map(|call| call.word()).collect();
-        Failure::new(format!("--operation: there is no call named {word}")).next(format!("one of {}", all.join(", ")))
+        let all: Vec<&str> = Operation::ALL.iter().map(|call| call.as_str()).collect();
+        Failure::new(format!("--operation: there is no call named {word}"))
+            .with_next_step(format!("one of {}", all.join(", ")))
     })
 }
 
 /// Reads a date, or how long ago it was, as `7d`.
-pub fn instant(text: &str, option: &str, now: UnixMs) -> Result<Timestamp, Failure> {
+pub fn parse_time(text: &str, option: &str, now: UnixMs) -> Result<Timestamp, Failure> {
     let ago = || {
         let (unit, seconds) = [('m', 60), ('h', 3_600), ('d', 86_400), ('w', 604_800)]
             .into_iter()
@@ -179,14 +181,15 @@ pub fn instant(text: &str, option: &str, now: UnixMs) -> Result<Timestamp, Failu
     let date = || text.parse::<Timestamp>().ok().filter(|date| date.seconds >= 0);
     ago().or_else(date).ok_or_else(|| {
         Failure::new(format!("{option}: {text:?} is not a time"))
-            .next("give a date (2026-12-01), a date with a time (2026-12-01T08:00:00Z), or how long ago it was (30m, 12h, 7d, 4w)")
+            .with_next_step("give a date (2026-12-01), a date with a time (2026-12-01T08:00:00Z), or how long ago it was (30m, 12h, 7d, 4w)")
     })
 }
 
 /// Describes the search in words: nodes, time and filters.
-fn described(search: &v1::AuditSearch, nodes: &BTreeSet<u64>) -> String {
-    let until = search.until.as_ref().map_or_else(|| "now".into(), |until| time(Some(until)));
-    let mut text = format!("{} from {} to {until}", numbered(nodes.iter()), time(search.since.as_ref()));
+fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>) -> String {
+    let until = search.until.as_ref().map_or_else(|| "now".into(), |until| format_timestamp(Some(until)));
+    let mut text =
+        format!("{} from {} to {until}", format_nodes(nodes.iter()), format_timestamp(search.since.as_ref()));
     for (what, value) in [("key", &search.key), ("the roles of", &search.role), ("caller", &search.caller)] {
         if !value.is_empty() {
             text += &format!(", {what} {value}");
@@ -203,24 +206,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_a_date_or_how_long_ago() {
+    fn parse_time_accepts_dates_and_relative_times() {
         let now = UnixMs(1_000_000_000_000);
-        let told = |text: &str| instant(text, "--since", now).map(|stamp| time(Some(&stamp))).ok();
-        assert_eq!(told("7d").as_deref(), Some("2001-09-02T01:46:40.000Z"));
-        assert_eq!(told("90m").as_deref(), Some("2001-09-09T00:16:40.000Z"));
-        assert_eq!(told("2001-09-01").as_deref(), Some("2001-09-01T00:00:00.000Z"));
-        assert_eq!(told("2001-09-01T08:30:00+02:00").as_deref(), Some("2001-09-01T06:30:00.000Z"));
+        let parse = |text: &str| parse_time(text, "--since", now).map(|stamp| format_timestamp(Some(&stamp))).ok();
+        assert_eq!(parse("7d").as_deref(), Some("2001-09-02T01:46:40.000Z"));
+        assert_eq!(parse("90m").as_deref(), Some("2001-09-09T00:16:40.000Z"));
+        assert_eq!(parse("2001-09-01").as_deref(), Some("2001-09-01T00:00:00.000Z"));
+        assert_eq!(parse("2001-09-01T08:30:00+02:00").as_deref(), Some("2001-09-01T06:30:00.000Z"));
         for bad in
             ["", "d", "7", "-7d", "7 days", "99999999999999999d", "2001-13-01", "1960-01-01", "yesterday", "\u{e9}d"]
         {
-            assert_eq!(told(bad), None, "{bad:?}");
+            assert_eq!(parse(bad), None, "{bad:?}");
         }
     }
 
     #[test]
-    fn an_operation_is_found_however_it_is_written() {
-        let all =
-            |word: &str| calls(word).map(|calls| calls.iter().map(|call| call.word()).collect::<Vec<_>>().join(" "));
+    fn parse_operations_ignores_case_and_separators() {
+        let all = |word: &str| {
+            parse_operations(word).map(|calls| calls.iter().map(|call| call.as_str()).collect::<Vec<_>>().join(" "))
+        };
         assert_eq!(all("decrypt").unwrap(), "Decrypt DecryptStream ReEncrypt OpenMessageKey");
         assert_eq!(
             all("encrypt").unwrap(),

@@ -1,5 +1,5 @@
 use super::*;
-use claviger_core::audit::{AuditLogWriter, AuditRecord, OutcomeWord, Position};
+use claviger_core::audit::{AuditLogPosition, AuditLogWriter, AuditRecord, OutcomeCode};
 use claviger_core::crypto::SigningKey;
 use claviger_core::name::NodeId;
 use claviger_core::secret::Secret32;
@@ -9,61 +9,61 @@ fn node_key(byte: u8) -> SigningKey {
     SigningKey::from_seed(Secret32::copy_from(&[byte; 32]).unwrap())
 }
 
-fn page() -> AuditRecord {
-    AuditRecord::bare(NodeId(1), UnixMs(1), OutcomeWord::Ok)
+fn record() -> AuditRecord {
+    AuditRecord::new(NodeId(1), UnixMs(1), OutcomeCode::Ok)
 }
 
 /// A log file with this many records from `at` on, and a head at its end if `signed`. Returns the position after it, too.
-fn file(at: Position, pages: usize, signed: bool) -> (Vec<u8>, Position) {
+fn log_file(at: AuditLogPosition, records: usize, signed: bool) -> (Vec<u8>, AuditLogPosition) {
     let mut bytes = Vec::new();
-    let mut writer = AuditLogWriter::begin(at, &mut bytes);
-    (0..pages).for_each(|_| writer.append(&mut page(), &mut bytes));
+    let mut writer = AuditLogWriter::begin_file(at, &mut bytes);
+    (0..records).for_each(|_| writer.append(&mut record(), &mut bytes));
     if signed {
-        writer.sign(&node_key(1), UnixMs(9), &mut bytes);
+        writer.append_signed_head(&node_key(1), UnixMs(9), &mut bytes);
     }
     (bytes, *writer.position())
 }
 
 /// A log of two files with two records each. Only the second one ends with a signed head.
-fn book() -> (Vec<u8>, Vec<u8>) {
-    let (one, end) = file(Position::first(NodeId(1), None), 2, false);
-    (one, file(end, 2, true).0)
+fn two_file_log() -> (Vec<u8>, Vec<u8>) {
+    let (one, end) = log_file(AuditLogPosition::first(NodeId(1), None), 2, false);
+    (one, log_file(end, 2, true).0)
 }
 
 /// Verifies files with these contents as the log of the node with this key.
-fn told_by(key: u8, files: &[&[u8]], first: u64) -> Result<Report, Failure> {
+fn verify_with_key(key: u8, files: &[&[u8]], first: u64) -> Result<CommandReport, Failure> {
     let folder = tempfile::tempdir().unwrap();
     let path = |n: usize| folder.path().join(["one", "two", "three"][n]);
     files.iter().enumerate().for_each(|(n, bytes)| std::fs::write(path(n), bytes).unwrap());
-    let (files, key) = ((0..files.len()).map(path).collect(), Some(node_key(key).public().to_string()));
-    verify(&Verify { files, key, cert: None, lineage: None, first, snapshot: None })
+    let (files, key) = ((0..files.len()).map(path).collect(), Some(node_key(key).public_key().to_string()));
+    verify(&VerifyArgs { files, key, cert: None, lineage: None, first, snapshot: None })
 }
 
-fn told(files: &[&[u8]]) -> Result<Report, String> {
-    told_by(1, files, 1).map_err(|why| why.message)
+fn verify_files(files: &[&[u8]]) -> Result<CommandReport, String> {
+    verify_with_key(1, files, 1).map_err(|error| error.message)
 }
 
 #[test]
 fn refuses_an_audit_log_that_was_changed_and_names_the_file() {
-    let (first, second) = book();
-    let good = told(&[&first, &second]).map_err(|e| panic!("{e}")).unwrap();
+    let (first, second) = two_file_log();
+    let good = verify_files(&[&first, &second]).map_err(|e| panic!("{e}")).unwrap();
     assert_eq!((good.json["pages"].as_u64(), good.json["signed_head"]["number"].as_u64()), (Some(4), Some(4)));
     let mut flipped = second.clone();
     let middle = flipped.len() / 2;
     flipped[middle] ^= 1;
-    assert!(told(&[&first, &flipped]).err().unwrap().contains("two: "));
-    assert!(told(&[&second, &first]).is_err(), "swapped files");
-    assert!(told_by(2, &[&first, &second], 1).is_err(), "another node's key");
-    assert!(told(&[&first[..first.len() - 1], &second]).err().unwrap().contains("one: "));
+    assert!(verify_files(&[&first, &flipped]).err().unwrap().contains("two: "));
+    assert!(verify_files(&[&second, &first]).is_err(), "swapped files");
+    assert!(verify_with_key(2, &[&first, &second], 1).is_err(), "another node's key");
+    assert!(verify_files(&[&first[..first.len() - 1], &second]).err().unwrap().contains("one: "));
 }
 
 #[test]
-fn only_pages_that_a_head_covers_are_called_good() {
-    let (signed, end) = file(Position::first(NodeId(1), None), 3, true);
-    let (after, _) = file(end, 2, false);
-    let good = told(&[&signed]).map_err(|e| panic!("{e}")).unwrap();
+fn verify_reports_only_signed_records_as_good() {
+    let (signed, end) = log_file(AuditLogPosition::first(NodeId(1), None), 3, true);
+    let (after, _) = log_file(end, 2, false);
+    let good = verify_files(&[&signed]).map_err(|e| panic!("{e}")).unwrap();
     assert!(good.text.starts_with("good: records 1 to 3,") && !good.text.contains("not covered"), "{}", good.text);
-    let part = told(&[&signed, &after[..after.len() - 1]]).map_err(|e| panic!("{e}")).unwrap();
+    let part = verify_files(&[&signed, &after[..after.len() - 1]]).map_err(|e| panic!("{e}")).unwrap();
     assert!(part.text.contains("not covered: records 4 to 4:"), "{}", part.text);
     assert_eq!((part.json["pages"].as_u64(), part.json["covered"].as_u64()), (Some(4), Some(3)));
     assert_eq!(part.json["torn"], true, "a torn tail is reported, but not as tampering");
@@ -71,55 +71,55 @@ fn only_pages_that_a_head_covers_are_called_good() {
 
 #[test]
 fn refuses_a_chain_that_anyone_could_have_computed() {
-    let begin = Position::first(NodeId(1), None);
-    assert!(told(&[&file(begin, 3, false).0]).err().unwrap().contains("signed none of these records"));
-    let (_, end) = file(begin, 3, true);
+    let begin = AuditLogPosition::first(NodeId(1), None);
+    assert!(verify_files(&[&log_file(begin, 3, false).0]).err().unwrap().contains("signed none of these records"));
+    let (_, end) = log_file(begin, 3, true);
     // The head at the beginning of a file covers the file before.
-    let mut beheaded = file(end, 0, true).0;
+    let mut unsigned_tail = log_file(end, 0, true).0;
     let mut writer = AuditLogWriter::resume(end);
-    writer.append(&mut page(), &mut beheaded);
-    assert!(told_by(1, &[&beheaded], 4).err().unwrap().message.contains("signed none of these records"));
+    writer.append(&mut record(), &mut unsigned_tail);
+    assert!(verify_with_key(1, &[&unsigned_tail], 4).err().unwrap().message.contains("signed none of these records"));
 }
 
 #[test]
-fn refuses_an_audit_log_without_its_first_file_unless_told_where_it_begins() {
-    let (first, second) = book();
-    let why = told_by(1, &[&second], 1).err().unwrap();
-    assert!(why.message.starts_with("records 1 to 2 are missing"), "{}", why.message);
-    assert!(why.next.unwrap().contains("--first 3"));
-    assert!(told_by(1, &[&second], 2).is_err());
-    let rest = told_by(1, &[&second], 3).map_err(|e| panic!("{}", e.message)).unwrap();
+fn refuses_an_audit_log_without_its_first_file_unless_first_is_given() {
+    let (first, second) = two_file_log();
+    let error = verify_with_key(1, &[&second], 1).err().unwrap();
+    assert!(error.message.starts_with("records 1 to 2 are missing"), "{}", error.message);
+    assert!(error.next.unwrap().contains("--first 3"));
+    assert!(verify_with_key(1, &[&second], 2).is_err());
+    let rest = verify_with_key(1, &[&second], 3).map_err(|e| panic!("{}", e.message)).unwrap();
     assert!(rest.text.starts_with("good: records 3 to 4,"), "{}", rest.text);
-    assert!(told_by(1, &[&first, &second], 3).is_ok(), "more than is asked for");
+    assert!(verify_with_key(1, &[&first, &second], 3).is_ok(), "more than is asked for");
 }
 
 #[test]
 fn refuses_an_audit_log_that_misses_more_than_its_node_has_removed() {
-    let (one, end) = file(Position::first(NodeId(1), None), 2, true);
-    let (two, end) = file(end, 2, true);
+    let (one, end) = log_file(AuditLogPosition::first(NodeId(1), None), 2, true);
+    let (two, end) = log_file(end, 2, true);
     let with_removal = |signed: bool| {
         let mut three = Vec::new();
-        let mut writer = AuditLogWriter::begin(end, &mut three);
-        writer.append(&mut page(), &mut three);
+        let mut writer = AuditLogWriter::begin_file(end, &mut three);
+        writer.append(&mut record(), &mut three);
         if !signed {
-            writer.sign(&node_key(1), UnixMs(9), &mut three);
+            writer.append_signed_head(&node_key(1), UnixMs(9), &mut three);
         }
-        writer.append(&mut AuditRecord { count: 2, outcome: OutcomeWord::Removed, ..page() }, &mut three);
+        writer.append(&mut AuditRecord { count: 2, outcome: OutcomeCode::Removed, ..record() }, &mut three);
         if signed {
-            writer.sign(&node_key(1), UnixMs(9), &mut three);
+            writer.append_signed_head(&node_key(1), UnixMs(9), &mut three);
         }
         three
     };
     let three = with_removal(true);
-    let good = told(&[&two, &three]).map_err(|e| panic!("{e}")).unwrap();
+    let good = verify_files(&[&two, &three]).map_err(|e| panic!("{e}")).unwrap();
     assert!(good.text.contains("the node removed records 1 to 2:"), "{}", good.text);
     assert!(
-        told(&[&one, &two, &three]).is_ok(),
+        verify_files(&[&one, &two, &three]).is_ok(),
         "the node crashed after recording the removal and before removing the file"
     );
-    assert!(told(&[&three]).err().unwrap().starts_with("records 3 to 4 are missing"));
+    assert!(verify_files(&[&three]).err().unwrap().starts_with("records 3 to 4 are missing"));
     assert!(
-        told(&[&two, &with_removal(false)]).err().unwrap().starts_with("records 1 to 2 are missing"),
+        verify_files(&[&two, &with_removal(false)]).err().unwrap().starts_with("records 1 to 2 are missing"),
         "anyone could forge an unsigned removal"
     );
 }

@@ -4,23 +4,23 @@ mod export;
 mod history;
 mod state;
 
-pub use history::{History, hour_of, start_of};
+pub use history::{UsageHistory, hour_start, to_hour};
 
-use super::logs::{Logs, Uncovered, numbered};
-use super::search::instant;
+use super::logs::{MergedLogs, SearchGaps, format_nodes};
+use super::search::parse_time;
 use crate::clock;
-use crate::display::{counted, quoted, timestamp, to_the_second, unix_ms};
+use crate::display::{format_unix_seconds, pluralize, shell_quote, to_timestamp, to_unix_ms};
 use crate::failure::{EXIT_UNUSUAL, Failure};
-use crate::files::{self, Readers};
-use crate::output::{Out, Report, warn};
-use crate::settings::Settings;
+use crate::files::{self, ReadableBy};
+use crate::output::{CommandReport, Printer, warn};
+use crate::settings::CliSettings;
 use clap::Args;
 use claviger_client::v1;
 use claviger_core::key::DAY_MS;
 use claviger_core::time::UnixMs;
 use claviger_unusual::{Finding, HISTORY_DAYS, Hour, LIMITS, Rule};
 use serde_json::json;
-use state::State;
+use state::UnusualState;
 use std::path::PathBuf;
 
 pub const EXAMPLES: &str = "\
@@ -43,7 +43,7 @@ const OVERLAP_MS: u64 = 3_600_000;
 
 /// Which records.
 #[derive(Args)]
-pub struct Unusual {
+pub struct UnusualArgs {
     /// Exported records, in any order.
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
@@ -58,69 +58,80 @@ pub struct Unusual {
     metrics: Option<PathBuf>,
 }
 
-pub async fn run(ask: &Unusual, settings: &Settings, out: &Out) -> Result<Report, Failure> {
+pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let now = clock::now();
-    let since = ask.since.as_ref().map(|since| instant(since, "--since", now)).transpose()?;
+    let since = args.since.as_ref().map(|since| parse_time(since, "--since", now)).transpose()?;
     let yesterday = UnixMs(now.0.saturating_sub(DAY_MS));
-    let mut state = ask.state.as_deref().map(State::read).transpose()?.unwrap_or_default();
-    let (from, mut uncovered) = if ask.files.is_empty() {
-        let from = since.map_or(yesterday, |since| unix_ms(Some(&since)));
+    let mut state = args.state.as_deref().map(UnusualState::read).transpose()?.unwrap_or_default();
+    let (from, mut search_gaps) = if args.files.is_empty() {
+        let from = since.map_or(yesterday, |since| to_unix_ms(Some(&since)));
         let from = state.read_until().map_or(from, |until| from.min(until));
         (from, read_logs(settings, &mut state, from, now).await?)
     } else {
-        ask.files.iter().try_for_each(|path| export::read(path, &mut state.history))?;
-        (unix_ms(since.as_ref()), Uncovered::default())
+        args.files.iter().try_for_each(|path| export::read_into_history(path, &mut state.history))?;
+        (to_unix_ms(since.as_ref()), SearchGaps::default())
     };
-    let (findings, mut shown) = (state.history.usage.findings(&LIMITS, hour_of(from)), 0);
-    for finding in findings.iter().filter(|finding| state.note_shown(finding)) {
-        out.show(&report(finding))?;
+    let (findings, mut shown) = (state.history.usage.findings(&LIMITS, to_hour(from)), 0);
+    for finding in findings.iter().filter(|finding| state.mark_shown(finding)) {
+        out.print(&finding_report(finding))?;
         shown += 1;
     }
     // Later runs with nothing new print nothing, so that cron sends no mail.
     if state.read_until().is_none() {
-        warn(&summary(&state.history, hour_of(from), shown));
+        warn(&summary_text(&state.history, to_hour(from), shown));
     }
-    if std::mem::replace(&mut state.retired, uncovered.retired.clone()) != uncovered.retired {
-        uncovered.retired.iter().for_each(|sentence| warn(sentence));
+    if std::mem::replace(&mut state.retired, search_gaps.retired.clone()) != search_gaps.retired {
+        search_gaps.retired.iter().for_each(|sentence| warn(sentence));
     }
     let gaps = state.history.take_gaps();
-    if let Some(path) = &ask.state {
-        state.write(path, uncovered.missing.is_empty().then_some(now), yesterday)?;
+    if let Some(path) = &args.state {
+        state.write(path, search_gaps.missing.is_empty().then_some(now), yesterday)?;
     }
-    if let Some(path) = &ask.metrics {
-        let recent = findings.iter().filter(|finding| finding.hour >= hour_of(yesterday)).count();
-        let complete = uncovered.missing.is_empty() && gaps.is_none();
-        files::replace(path, metrics(recent, complete, now).as_bytes(), Readers::Anyone)?;
+    if let Some(path) = &args.metrics {
+        let recent = findings.iter().filter(|finding| finding.hour >= to_hour(yesterday)).count();
+        let complete = search_gaps.missing.is_empty() && gaps.is_none();
+        files::write_atomically(path, metrics_text(recent, complete, now).as_bytes(), ReadableBy::Anyone)?;
     }
     if let Some(gaps) = gaps {
-        uncovered.missing.push(format!("{gaps}, so findings may be missing or false"));
+        search_gaps.missing.push(format!("{gaps}, so findings may be missing or false"));
         let next = "export the records of all nodes again, without a filter; `claviger audit verify` checks a node's own files";
-        return uncovered.check().map(|()| Report::silent()).map_err(|failure| failure.next(next));
+        return search_gaps
+            .check_complete()
+            .map(|()| CommandReport::silent())
+            .map_err(|failure| failure.with_next_step(next));
     }
-    uncovered.check().map(|()| Report { exit: if shown > 0 { EXIT_UNUSUAL } else { 0 }, ..Report::silent() })
+    search_gaps
+        .check_complete()
+        .map(|()| CommandReport { exit: if shown > 0 { EXIT_UNUSUAL } else { 0 }, ..CommandReport::silent() })
 }
 
 /// The time of the oldest record that is needed to compute findings from `from` on.
-pub fn history_begins(from: UnixMs) -> UnixMs {
-    start_of((hour_of(from) / 24).saturating_sub(HISTORY_DAYS) * 24)
+pub fn history_start(from: UnixMs) -> UnixMs {
+    hour_start((to_hour(from) / 24).saturating_sub(HISTORY_DAYS) * 24)
 }
 
-async fn read_logs(settings: &Settings, state: &mut State, from: UnixMs, now: UnixMs) -> Result<Uncovered, Failure> {
+async fn read_logs(
+    settings: &CliSettings,
+    state: &mut UnusualState,
+    from: UnixMs,
+    now: UnixMs,
+) -> Result<SearchGaps, Failure> {
     let client = settings.client()?;
     state.check_cluster(&client.seal_status().await?)?;
-    let since = state.read_until().map_or(history_begins(from), |until| UnixMs(until.0.saturating_sub(OVERLAP_MS)));
-    let search = v1::AuditSearch { since: Some(timestamp(since)), ..Default::default() };
-    let mut logs = Logs::search(&client, search).await?;
+    let since = state.read_until().map_or(history_start(from), |until| UnixMs(until.0.saturating_sub(OVERLAP_MS)));
+    let search = v1::AuditSearch { since: Some(to_timestamp(since)), ..Default::default() };
+    let mut logs = MergedLogs::search(&client, search).await?;
     // A busy cluster may write faster than this reads.
-    while let Some(record) = logs.next().await.filter(|record| unix_ms(record.time.as_ref()) <= now.plus_ms(OVERLAP_MS))
+    while let Some(record) =
+        logs.next_record().await.filter(|record| to_unix_ms(record.time.as_ref()) <= now.plus_ms(OVERLAP_MS))
     {
-        state.history.add(&record);
+        state.history.add_record(&record);
     }
-    Ok(logs.uncovered().await)
+    Ok(logs.find_gaps().await)
 }
 
 /// The finding as one sentence.
-pub fn sentence(finding: &Finding) -> String {
+pub fn describe_finding(finding: &Finding) -> String {
     let Finding { count, most_before, .. } = finding;
     // Names from a file must not steer the terminal.
     let caller = if finding.caller.is_empty() {
@@ -129,7 +140,7 @@ pub fn sentence(finding: &Finding) -> String {
         finding.caller.escape_debug().to_string()
     };
     let key = finding.key.as_deref().unwrap_or_default().escape_debug();
-    let (hour, times) = (to_the_second(start_of(finding.hour)), counted(*count as usize, "time"));
+    let (hour, times) = (format_unix_seconds(hour_start(finding.hour)), pluralize(*count as usize, "time"));
     let before = format!("its busiest recent hour had {most_before}");
     match finding.rule {
         Rule::ManyDecryptions => format!("{caller} decrypted {times} with {key} in the hour from {hour}; {before}"),
@@ -140,40 +151,40 @@ pub fn sentence(finding: &Finding) -> String {
     }
 }
 
-fn report(finding: &Finding) -> Report {
-    let [since, until] = [0, 1].map(|later| to_the_second(start_of(finding.hour + later)));
+fn finding_report(finding: &Finding) -> CommandReport {
+    let [since, until] = [0, 1].map(|later| format_unix_seconds(hour_start(finding.hour + later)));
     let caller =
-        if finding.caller.is_empty() { String::new() } else { format!(" --caller {}", quoted(&finding.caller)) };
-    let about = match &finding.key {
+        if finding.caller.is_empty() { String::new() } else { format!(" --caller {}", shell_quote(&finding.caller)) };
+    let filter = match &finding.key {
         Some(key) if key.starts_with('#') => String::new(),
-        Some(key) => format!(" --key {}", quoted(key)),
+        Some(key) => format!(" --key {}", shell_quote(key)),
         None => " --refused".to_owned(),
     };
-    let command = format!("claviger audit search{caller}{about} --since {since} --until {until}");
+    let command = format!("claviger audit search{caller}{filter} --since {since} --until {until}");
     let json = json!({
-        "rule": finding.rule, "time": start_of(finding.hour).to_string(), "caller": finding.caller, "key": finding.key,
+        "rule": finding.rule, "time": hour_start(finding.hour).to_string(), "caller": finding.caller, "key": finding.key,
         "count": finding.count, "most_before": finding.most_before, "command": command,
     });
-    Report::new(json, format!("{}\n  the calls: {command}", sentence(finding)))
+    CommandReport::new(json, format!("{}\n  the calls: {command}", describe_finding(finding)))
 }
 
-fn summary(history: &History, from: Hour, found: usize) -> String {
-    let Some(learned) = history.usage.learned_at() else { return "there are no records".to_owned() };
-    let nodes = numbered(history.nodes());
+fn summary_text(history: &UsageHistory, from: Hour, found: usize) -> String {
+    let Some(learned) = history.usage.learning_end() else { return "there are no records".to_owned() };
+    let nodes = format_nodes(history.nodes());
     match learned > history.newest {
         true => format!(
             "still learning: the records of {nodes} cover less than a week; nothing can be found before {}",
-            to_the_second(start_of(learned))
+            format_unix_seconds(hour_start(learned))
         ),
         false => format!(
             "{} from {} on, in the records of {nodes}",
-            counted(found, "finding"),
-            to_the_second(start_of(from.max(learned)))
+            pluralize(found, "finding"),
+            format_unix_seconds(hour_start(from.max(learned)))
         ),
     }
 }
 
-fn metrics(findings: usize, complete: bool, now: UnixMs) -> String {
+fn metrics_text(findings: usize, complete: bool, now: UnixMs) -> String {
     let gauges = [
         ("findings", "Findings of the last 24 hours.", findings as u64),
         ("complete", "1 if the last run read all records of all members.", u64::from(complete)),
@@ -191,7 +202,7 @@ fn metrics(findings: usize, complete: bool, now: UnixMs) -> String {
 mod tests {
     #[test]
     fn the_manual_has_every_metric() {
-        let written = super::metrics(2, true, super::UnixMs(9_000));
+        let written = super::metrics_text(2, true, super::UnixMs(9_000));
         let values: Vec<_> =
             written.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(' ')).collect();
         assert_eq!(values.iter().map(|(_, value)| *value).collect::<Vec<_>>(), ["2", "1", "9"]);

@@ -1,10 +1,12 @@
 //! `claviger cert renew`: a new certificate for the same key and the same names. It needs no private key but the authority's.
 
-use super::{SKEW_S, authority, leaf, reported, unmade, until, usual_seconds};
+use super::{
+    SKEW_S, certificate_report, compute_not_after_s, default_lifetime_s, generation_error, leaf_params, load_authority,
+};
 use crate::failure::Failure;
-use crate::files::{self, at};
-use crate::output::{self, Report};
-use crate::x509::{self, Facts, PEM_BYTES_MAX};
+use crate::files::{self, file_error};
+use crate::output::{self, CommandReport};
+use crate::x509::{self, CertificateFacts, PEM_BYTES_MAX};
 use clap::Args;
 use claviger_core::name::Identity;
 use rcgen::{DistinguishedName, DnType, SubjectPublicKeyInfo};
@@ -28,7 +30,7 @@ const END: &str = "-----END CERTIFICATE-----";
 
 /// A certificate to renew.
 #[derive(Args)]
-pub struct Renew {
+pub struct RenewArgs {
     /// The certificate (PEM). It may have expired.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -43,67 +45,67 @@ pub struct Renew {
     days: Option<u64>,
 }
 
-pub fn run(ask: &Renew) -> Result<Report, Failure> {
-    let file = &ask.file;
-    let text = files::text(file, PEM_BYTES_MAX)?;
-    let unreadable = || at(file, "holds no certificate in PEM that can be read");
-    let (place, der) = certificates(&text).next().ok_or_else(unreadable)?;
-    let (old, facts) = parse(&der).zip(x509::facts(&der)).ok_or_else(unreadable)?;
+pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
+    let file = &args.file;
+    let text = files::read_text(file, PEM_BYTES_MAX)?;
+    let unreadable = || file_error(file, "holds no certificate in PEM that can be read");
+    let (place, der) = find_pem_certificates(&text).next().ok_or_else(unreadable)?;
+    let (old, facts) = parse_der(&der).zip(x509::parse_certificate(&der)).ok_or_else(unreadable)?;
     if facts.authority {
-        return Err(
-            at(file, "is the certificate of an authority").next("make a new one, as the runbook change-authority says")
-        );
+        return Err(file_error(file, "is the certificate of an authority")
+            .with_next_step("make a new one, as the runbook change-authority says"));
     }
-    let (issuer, signer) = authority(&ask.ca)?;
+    let (issuer, signer) = load_authority(&args.ca)?;
     // Without this check the authority would sign whatever names a stranger has put into the file.
-    let mut signer_ends = signed_by(&ask.ca, &old)?;
-    if let (None, Some(old_ca)) = (signer_ends, &ask.old_ca) {
-        signer_ends = signed_by(old_ca, &old)?;
+    let mut signer_ends = signer_expiry_if_signed(&args.ca, &old)?;
+    if let (None, Some(old_ca)) = (signer_ends, &args.old_ca) {
+        signer_ends = signer_expiry_if_signed(old_ca, &old)?;
     }
     let Some(signer_ends) = signer_ends else {
-        let next = match ask.old_ca {
+        let next = match args.old_ca {
             None => "check --ca: callers and peers have different authorities; to change the authority, add --old-ca",
             Some(_) => {
                 "check --old-ca; if that authority's certificate is gone, use `claviger cert issue --key KEY_FILE`"
             }
         };
-        return Err(
-            at(file, format!("was not signed by the authority that you named, but by {:?}", facts.issuer)).next(next)
-        );
+        return Err(file_error(
+            file,
+            format!("was not signed by the authority that you named, but by {:?}", facts.issuer),
+        )
+        .with_next_step(next));
     };
-    let owner = owner(file, &facts)?;
+    let owner = owner_identity(file, &facts)?;
     let mut lifetime_s =
         (facts.not_after.0.saturating_sub(facts.not_before.0) / 1_000).saturating_sub(SKEW_S).max(SKEW_S);
     // If the expiry of its authority shortened the old certificate, the new one must not inherit that short lifetime.
     if old.validity().not_after.timestamp() == signer_ends {
-        lifetime_s = lifetime_s.max(usual_seconds(owner.kind));
+        lifetime_s = lifetime_s.max(default_lifetime_s(owner.kind));
     }
-    let until_s = until(ask.days, lifetime_s, &signer)?;
+    let until_s = compute_not_after_s(args.days, lifetime_s, &signer)?;
     let addresses: Vec<IpAddr> = facts.hosts.iter().filter_map(|host| host.parse().ok()).collect();
     let dns_names: Vec<String> = facts.hosts.iter().filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect();
-    let mut params = leaf(&owner, &dns_names, &addresses, until_s)?;
-    params.distinguished_name = subject(&old);
+    let mut params = leaf_params(&owner, &dns_names, &addresses, until_s)?;
+    params.distinguished_name = copy_subject(&old);
     let key = SubjectPublicKeyInfo::from_der(old.public_key().raw)
-        .map_err(|_| at(file, "has a key of an unknown algorithm"))?;
-    let renewed = params.signed_by(&key, &issuer).map_err(unmade)?;
-    if parse(renewed.der()).is_none_or(|new| names(&new) != names(&old)) {
-        return Err(
-            at(file, "has names that cannot be copied").next("issue a new one: `claviger cert issue --key KEY_FILE`")
-        );
+        .map_err(|_| file_error(file, "has a key of an unknown algorithm"))?;
+    let renewed = params.signed_by(&key, &issuer).map_err(generation_error)?;
+    if parse_der(renewed.der()).is_none_or(|new| sorted_names(&new) != sorted_names(&old)) {
+        return Err(file_error(file, "has names that cannot be copied")
+            .with_next_step("issue a new one: `claviger cert issue --key KEY_FILE`"));
     }
     // The rest of the file may hold the private key.
     let whole = Zeroizing::new([&text[..place.start], renewed.pem().trim_end(), &text[place.end..]].concat());
-    files::rewrite(file, whole.as_bytes())?;
-    if ask.days.is_none() && until_s == signer.not_after.0 / 1_000 {
+    files::rewrite_keeping_permissions(file, whole.as_bytes())?;
+    if args.days.is_none() && until_s == signer.not_after.0 / 1_000 {
         output::warn(
             "the certificate ends when its authority does; the runbook change-authority says how to get a new one",
         );
     }
-    reported(file, None, renewed.der())
+    certificate_report(file, None, renewed.der())
 }
 
 /// Where each certificate stands in a PEM file, and its DER. Ends at the first damaged one.
-fn certificates(text: &str) -> impl Iterator<Item = (Range<usize>, Vec<u8>)> {
+fn find_pem_certificates(text: &str) -> impl Iterator<Item = (Range<usize>, Vec<u8>)> {
     text.match_indices(BEGIN).map_while(|(start, _)| {
         let place = start..start + text[start..].find(END)? + END.len();
         let der = pem::parse(&text[place.clone()]).ok()?.into_contents();
@@ -111,29 +113,29 @@ fn certificates(text: &str) -> impl Iterator<Item = (Range<usize>, Vec<u8>)> {
     })
 }
 
-fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+fn parse_der(der: &[u8]) -> Option<X509Certificate<'_>> {
     X509Certificate::from_der(der).ok().map(|(_, certificate)| certificate)
 }
 
 /// Returns the authority's expiry time, in seconds since 1970, if it signed `certificate`. `authority` is a folder with
 /// `ca.crt`, or a file with one or more certificates.
-fn signed_by(authority: &Path, certificate: &X509Certificate<'_>) -> Result<Option<i64>, Failure> {
+fn signer_expiry_if_signed(authority: &Path, certificate: &X509Certificate<'_>) -> Result<Option<i64>, Failure> {
     let file = if authority.is_dir() { authority.join("ca.crt") } else { authority.to_owned() };
-    let text = files::text(&file, PEM_BYTES_MAX)?;
-    Ok(certificates(&text).find_map(|(_, der)| {
-        let signer = parse(&der)?;
+    let text = files::read_text(&file, PEM_BYTES_MAX)?;
+    Ok(find_pem_certificates(&text).find_map(|(_, der)| {
+        let signer = parse_der(&der)?;
         let has_signed = signer.is_ca() && certificate.verify_signature(Some(signer.public_key())).is_ok();
         has_signed.then_some(signer.validity().not_after.timestamp())
     }))
 }
 
-fn owner(file: &Path, facts: &Facts) -> Result<Identity, Failure> {
-    let [uri] = &facts.uris[..] else { return Err(at(file, "must name its owner in exactly one URI")) };
-    uri.parse().map_err(|bad| at(file, format!("its URI: {bad}")))
+fn owner_identity(file: &Path, facts: &CertificateFacts) -> Result<Identity, Failure> {
+    let [uri] = &facts.uris[..] else { return Err(file_error(file, "must name its owner in exactly one URI")) };
+    uri.parse().map_err(|bad| file_error(file, format!("its URI: {bad}")))
 }
 
 /// Leaves out attributes that are not text; [`sorted_names`] of the old and the new certificate then differ.
-fn subject(certificate: &X509Certificate<'_>) -> DistinguishedName {
+fn copy_subject(certificate: &X509Certificate<'_>) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
     for attribute in certificate.subject().iter_attributes() {
         if let (Some(oid), Ok(value)) = (attribute.attr_type().iter(), attribute.as_str()) {
@@ -144,7 +146,7 @@ fn subject(certificate: &X509Certificate<'_>) -> DistinguishedName {
 }
 
 /// The subject and all alternative names, sorted.
-fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
+fn sorted_names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let alternative = certificate.subject_alternative_name().ok().flatten();
     let alternative = alternative.iter().flat_map(|names| &names.value.general_names).map(|name| format!("{name:?}"));
     let mut names: Vec<String> = alternative.chain([certificate.subject().to_string()]).collect();

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 /// Runs a command line; `@` stands for the folder.
-fn line(folder: &Path, line: &str) -> Result<Value, Failure> {
+fn run_command(folder: &Path, line: &str) -> Result<Value, Failure> {
     let line = line.replace('@', folder.to_str().unwrap());
     let cli = Cli::try_parse_from(line.split_whitespace()).map_err(|e| Failure::new(e.to_string()))?;
     let Top::Cert(verb) = cli.verb else { panic!("a cert verb") };
@@ -14,20 +14,22 @@ fn line(folder: &Path, line: &str) -> Result<Value, Failure> {
 
 const ISSUE: &str = "claviger cert issue --ca @/ca --domain example.org";
 
-fn with_ca() -> tempfile::TempDir {
+fn temp_dir_with_ca() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
-    line(folder.path(), "claviger cert create-ca --out @/ca --days 100").unwrap();
+    run_command(folder.path(), "claviger cert create-ca --out @/ca --days 100").unwrap();
     folder
 }
 
 #[test]
-fn a_nodes_certificate_says_who_it_is_and_serves_both_ways() {
-    let folder = with_ca();
-    let made =
-        line(folder.path(), &format!("{ISSUE} --out @/n/node.1 --kind node --name 1 --ip 127.0.0.1 --dns node1.test"))
-            .unwrap();
-    assert_eq!(made["uris"], json!(["spiffe://example.org/claviger/node/1"]));
-    assert_eq!(made["hosts"], json!(["node1.test", "127.0.0.1"]));
+fn node_certificate_has_its_identity_and_allows_client_and_server_auth() {
+    let folder = temp_dir_with_ca();
+    let issued = run_command(
+        folder.path(),
+        &format!("{ISSUE} --out @/n/node.1 --kind node --name 1 --ip 127.0.0.1 --dns node1.test"),
+    )
+    .unwrap();
+    assert_eq!(issued["uris"], json!(["spiffe://example.org/claviger/node/1"]));
+    assert_eq!(issued["hosts"], json!(["node1.test", "127.0.0.1"]));
     let key_file = folder.path().join("n/node.1.key");
     assert_eq!(fs::metadata(&key_file).unwrap().permissions().mode() & 0o777, 0o600);
     let pem = pem::parse(fs::read(folder.path().join("n/node.1.crt")).unwrap()).unwrap();
@@ -35,7 +37,7 @@ fn a_nodes_certificate_says_who_it_is_and_serves_both_ways() {
     let usage = certificate.extended_key_usage().unwrap().unwrap().value;
     assert!(usage.client_auth && usage.server_auth && !certificate.is_ca());
     assert_eq!(certificate.public_key().algorithm.algorithm.to_id_string(), "1.3.101.112", "Ed25519 (RFC 8410)");
-    assert_eq!(made["key_hash"], json!(claviger_core::crypto::sha256(&[certificate.public_key().raw]).to_string()));
+    assert_eq!(issued["key_hash"], json!(claviger_core::crypto::sha256(&[certificate.public_key().raw]).to_string()));
     let days = (certificate.validity().not_after.timestamp() - certificate.validity().not_before.timestamp()) / 86_400;
     assert_eq!(days, 90);
 }
@@ -43,8 +45,8 @@ fn a_nodes_certificate_says_who_it_is_and_serves_both_ways() {
 #[test]
 fn a_custodians_certificate_outlives_the_year_between_two_rehearsals() {
     let folder = tempfile::tempdir().unwrap();
-    line(folder.path(), "claviger cert create-ca --out @/ca").unwrap();
-    line(folder.path(), &format!("{ISSUE} --out @/ada --kind custodian --name ada")).unwrap();
+    run_command(folder.path(), "claviger cert create-ca --out @/ca").unwrap();
+    run_command(folder.path(), &format!("{ISSUE} --out @/ada --kind custodian --name ada")).unwrap();
     let pem = pem::parse(fs::read(folder.path().join("ada.crt")).unwrap()).unwrap();
     let (_, certificate) = x509_parser::parse_x509_certificate(pem.contents()).unwrap();
     let validity = certificate.validity();
@@ -52,22 +54,22 @@ fn a_custodians_certificate_outlives_the_year_between_two_rehearsals() {
 }
 
 #[test]
-fn keys_are_in_the_version_of_pkcs8_that_everybody_reads() {
-    let folder = with_ca();
-    line(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
+fn keys_are_written_as_pkcs8_version_1() {
+    let folder = temp_dir_with_ca();
+    run_command(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
     for file in ["app.key", "ca/ca.key"] {
         let der = pem::parse(fs::read(folder.path().join(file)).unwrap()).unwrap();
         assert_eq!((der.tag(), der.contents().len()), ("PRIVATE KEY", 48), "{file}");
         assert!(hex::encode(der.contents()).starts_with("302e020100300506032b657004220420"), "RFC 8410 §7");
-        key_of(&folder.path().join(file)).unwrap();
+        read_key(&folder.path().join(file)).unwrap();
     }
 }
 
 #[test]
 fn an_authority_issues_for_keys_of_its_own_algorithm() {
     let folder = tempfile::tempdir().unwrap();
-    line(folder.path(), "claviger cert create-ca --out @/ca --algorithm p256").unwrap();
-    line(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
+    run_command(folder.path(), "claviger cert create-ca --out @/ca --algorithm p256").unwrap();
+    run_command(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
     let pem = pem::parse(fs::read(folder.path().join("app.crt")).unwrap()).unwrap();
     let (_, certificate) = x509_parser::parse_x509_certificate(pem.contents()).unwrap();
     let oids =
@@ -77,11 +79,12 @@ fn an_authority_issues_for_keys_of_its_own_algorithm() {
         ["1.2.840.10045.2.1", "1.2.840.10045.4.3.2"],
         "id-ecPublicKey, ecdsa-with-SHA256 (RFC 5480, 5758)"
     );
-    assert_eq!(key_of(&folder.path().join("app.key")).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
+    assert_eq!(read_key(&folder.path().join("app.key")).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
     let renewed =
-        line(folder.path(), &format!("{ISSUE} --out @/again --kind service --name app --key @/app.key")).unwrap();
-    line(folder.path(), "claviger cert create-ca --out @/peers").unwrap();
-    let other = line(
+        run_command(folder.path(), &format!("{ISSUE} --out @/again --kind service --name app --key @/app.key"))
+            .unwrap();
+    run_command(folder.path(), "claviger cert create-ca --out @/peers").unwrap();
+    let other = run_command(
         folder.path(),
         "claviger cert issue --ca @/peers --uri spiffe://d/claviger/node/1 --out @/n --key @/app.key",
     );
@@ -90,9 +93,9 @@ fn an_authority_issues_for_keys_of_its_own_algorithm() {
 }
 
 #[test]
-fn a_caller_is_no_server() {
-    let folder = with_ca();
-    line(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
+fn caller_certificate_does_not_allow_server_auth() {
+    let folder = temp_dir_with_ca();
+    run_command(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
     let pem = pem::parse(fs::read(folder.path().join("app.crt")).unwrap()).unwrap();
     let (_, certificate) = x509_parser::parse_x509_certificate(pem.contents()).unwrap();
     let usage = certificate.extended_key_usage().unwrap().unwrap().value;
@@ -101,156 +104,160 @@ fn a_caller_is_no_server() {
 
 #[test]
 fn a_renewed_certificate_keeps_its_key_and_gets_another_serial_number() {
-    let folder = with_ca();
-    let first = line(folder.path(), &format!("{ISSUE} --out @/a --kind node --name 1")).unwrap();
-    let second = line(folder.path(), &format!("{ISSUE} --out @/b --kind node --name 1 --key @/a.key")).unwrap();
+    let folder = temp_dir_with_ca();
+    let first = run_command(folder.path(), &format!("{ISSUE} --out @/a --kind node --name 1")).unwrap();
+    let second = run_command(folder.path(), &format!("{ISSUE} --out @/b --kind node --name 1 --key @/a.key")).unwrap();
     assert_eq!(first["key_hash"], second["key_hash"]);
     assert_ne!(first["serial"], second["serial"]);
     assert!(second["key_file"].is_null() && !folder.path().join("b.key").exists());
 }
 
 #[test]
-fn refuses_to_overwrite_unless_told_to() {
-    let folder = with_ca();
+fn refuses_to_overwrite_without_force() {
+    let folder = temp_dir_with_ca();
     let before = fs::read(folder.path().join("ca/ca.key")).unwrap();
-    let refused = line(folder.path(), "claviger cert create-ca --out @/ca").unwrap_err();
+    let refused = run_command(folder.path(), "claviger cert create-ca --out @/ca").unwrap_err();
     assert!(refused.message.contains("exists already") && refused.next.unwrap().contains("--force"));
     assert_eq!(fs::read(folder.path().join("ca/ca.key")).unwrap(), before);
     let issue = format!("{ISSUE} --out @/a --kind service --name a");
-    line(folder.path(), &issue).unwrap();
+    run_command(folder.path(), &issue).unwrap();
     let before = fs::read(folder.path().join("a.key")).unwrap();
-    assert!(line(folder.path(), &issue).is_err());
+    assert!(run_command(folder.path(), &issue).is_err());
     assert_eq!(fs::read(folder.path().join("a.key")).unwrap(), before);
-    line(folder.path(), &format!("{issue} --force")).unwrap();
+    run_command(folder.path(), &format!("{issue} --force")).unwrap();
     assert_ne!(fs::read(folder.path().join("a.key")).unwrap(), before);
 }
 
 #[test]
 fn refuses_identities_and_authorities_that_are_wrong() {
-    let folder = with_ca();
-    let told = |tail: &str| {
-        line(folder.path(), &format!("claviger cert issue --ca @/ca --out @/x {tail}")).unwrap_err().message
+    let folder = temp_dir_with_ca();
+    let issue_error = |tail: &str| {
+        run_command(folder.path(), &format!("claviger cert issue --ca @/ca --out @/x {tail}")).unwrap_err().message
     };
-    assert!(told("--domain d --kind node --name one").contains("number"));
-    assert!(told("--domain d --kind node --name 01").contains("number"));
-    assert!(told("--domain d --kind root --name x").contains("--kind"));
-    assert!(told("--uri https://example.org/x").contains("--uri"));
-    assert!(told("--domain d --kind node").contains("--name"));
-    assert!(told("--domain d --kind service --name x --days 101").contains("outlive"));
+    assert!(issue_error("--domain d --kind node --name one").contains("number"));
+    assert!(issue_error("--domain d --kind node --name 01").contains("number"));
+    assert!(issue_error("--domain d --kind root --name x").contains("--kind"));
+    assert!(issue_error("--uri https://example.org/x").contains("--uri"));
+    assert!(issue_error("--domain d --kind node").contains("--name"));
+    assert!(issue_error("--domain d --kind service --name x --days 101").contains("outlive"));
     assert!(!folder.path().join("x.crt").exists() && !folder.path().join("x.key").exists());
-    line(folder.path(), "claviger cert create-ca --out @/other").unwrap();
+    run_command(folder.path(), "claviger cert create-ca --out @/other").unwrap();
     fs::copy(folder.path().join("other/ca.key"), folder.path().join("ca/ca.key")).unwrap();
-    assert!(told("--domain d --kind service --name x").contains("is not the key of ca.crt"));
+    assert!(issue_error("--domain d --kind service --name x").contains("is not the key of ca.crt"));
     fs::set_permissions(folder.path().join("ca/ca.key"), fs::Permissions::from_mode(0o644)).unwrap();
-    assert!(told("--domain d --kind service --name x").contains("other users can read"));
+    assert!(issue_error("--domain d --kind service --name x").contains("other users can read"));
 }
 
 #[test]
-fn the_two_authorities_have_names_that_tell_them_apart() {
+fn authority_name_defaults_to_its_folder_name() {
     let folder = tempfile::tempdir().unwrap();
-    let called = |words: &str| line(folder.path(), words).unwrap()["subject"].as_str().unwrap().to_owned();
-    assert_eq!(called("claviger cert create-ca --out @/pki/callers"), "CN=Claviger CA callers");
-    assert_eq!(called("claviger cert create-ca --out @/pki/peers"), "CN=Claviger CA peers");
-    assert_eq!(called("claviger cert create-ca --out @/other --name Payments"), "CN=Payments");
+    let subject = |words: &str| run_command(folder.path(), words).unwrap()["subject"].as_str().unwrap().to_owned();
+    assert_eq!(subject("claviger cert create-ca --out @/pki/callers"), "CN=Claviger CA callers");
+    assert_eq!(subject("claviger cert create-ca --out @/pki/peers"), "CN=Claviger CA peers");
+    assert_eq!(subject("claviger cert create-ca --out @/other --name Payments"), "CN=Payments");
 }
 
-fn read(folder: &Path, name: &str) -> String {
+fn read_file(folder: &Path, name: &str) -> String {
     fs::read_to_string(folder.join(name)).unwrap()
 }
 
 #[test]
 fn force_keeps_the_key_of_a_node_and_new_key_keeps_a_copy() {
-    let folder = with_ca();
+    let folder = temp_dir_with_ca();
     let (folder, issue) = (folder.path(), format!("{ISSUE} --out @/peer --kind node --name 1"));
-    let first = line(folder, &issue).unwrap();
-    let key = read(folder, "peer.key");
-    assert!(line(folder, &issue).unwrap_err().next.unwrap().starts_with("renew it with `claviger cert renew "));
-    let forced = line(folder, &format!("{issue} --force")).unwrap();
+    let first = run_command(folder, &issue).unwrap();
+    let key = read_file(folder, "peer.key");
+    assert!(run_command(folder, &issue).unwrap_err().next.unwrap().starts_with("renew it with `claviger cert renew "));
+    let forced = run_command(folder, &format!("{issue} --force")).unwrap();
     assert_eq!((&forced["key_hash"], &forced["key_file"]), (&first["key_hash"], &first["key_file"]));
     assert_ne!(forced["serial"], first["serial"]);
 
-    line(folder, "claviger cert create-ca --out @/callers --algorithm p256").unwrap();
-    let wrong_authority = line(folder, &format!("{issue} --force").replace("@/ca ", "@/callers ")).unwrap_err();
+    run_command(folder, "claviger cert create-ca --out @/callers --algorithm p256").unwrap();
+    let wrong_authority = run_command(folder, &format!("{issue} --force").replace("@/ca ", "@/callers ")).unwrap_err();
     assert!(wrong_authority.next.unwrap().contains("--new-key"));
-    assert_eq!(read(folder, "peer.key"), key);
+    assert_eq!(read_file(folder, "peer.key"), key);
 
     for _ in 0..2 {
-        assert_ne!(line(folder, &format!("{issue} --force --new-key")).unwrap()["key_hash"], first["key_hash"]);
+        assert_ne!(run_command(folder, &format!("{issue} --force --new-key")).unwrap()["key_hash"], first["key_hash"]);
     }
-    assert_eq!(read(folder, "peer.key.old-1"), key, "the second copy does not replace the first");
+    assert_eq!(read_file(folder, "peer.key.old-1"), key, "the second copy does not replace the first");
     assert_eq!(fs::metadata(folder.join("peer.key.old-2")).unwrap().permissions().mode() & 0o777, 0o600);
 }
 
 #[test]
 fn force_keeps_a_copy_when_it_overwrites_another_node_or_an_authority() {
-    let folder = with_ca();
+    let folder = temp_dir_with_ca();
     let folder = folder.path();
     for (prefix, other) in [("a", "--kind node --name 2"), ("b", "--kind service --name app")] {
-        line(folder, &format!("{ISSUE} --out @/{prefix} --kind node --name 1")).unwrap();
-        let key = read(folder, &format!("{prefix}.key"));
-        line(folder, &format!("{ISSUE} --out @/{prefix} {other} --force")).unwrap();
-        assert_ne!(read(folder, &format!("{prefix}.key")), key, "two owners do not share a key");
-        assert_eq!(read(folder, &format!("{prefix}.key.old-1")), key);
+        run_command(folder, &format!("{ISSUE} --out @/{prefix} --kind node --name 1")).unwrap();
+        let key = read_file(folder, &format!("{prefix}.key"));
+        run_command(folder, &format!("{ISSUE} --out @/{prefix} {other} --force")).unwrap();
+        assert_ne!(read_file(folder, &format!("{prefix}.key")), key, "two owners do not share a key");
+        assert_eq!(read_file(folder, &format!("{prefix}.key.old-1")), key);
     }
-    let before = [read(folder, "ca/ca.crt"), read(folder, "ca/ca.key")];
-    line(folder, "claviger cert create-ca --out @/ca --force").unwrap();
-    assert_eq!([read(folder, "ca/ca.crt.old-1"), read(folder, "ca/ca.key.old-1")], before);
+    let before = [read_file(folder, "ca/ca.crt"), read_file(folder, "ca/ca.key")];
+    run_command(folder, "claviger cert create-ca --out @/ca --force").unwrap();
+    assert_eq!([read_file(folder, "ca/ca.crt.old-1"), read_file(folder, "ca/ca.key.old-1")], before);
 }
 
 #[test]
 fn renew_keeps_key_names_lifetime_and_the_rest_of_the_file() {
-    let folder = with_ca();
+    let folder = temp_dir_with_ca();
     let folder = folder.path();
-    let first =
-        line(folder, &format!("{ISSUE} --out @/n --kind node --name 1 --ip ::1 --dns n.test --days 30")).unwrap();
+    let first = run_command(folder, &format!("{ISSUE} --out @/n --kind node --name 1 --ip ::1 --dns n.test --days 30"))
+        .unwrap();
     // Key and certificate in one file, as MongoDB wants them, saved on Windows.
-    let key = format!("\u{feff}{}", read(folder, "n.key"));
-    fs::write(folder.join("n.pem"), format!("{key}{}", read(folder, "n.crt").replace('\n', "\r\n"))).unwrap();
+    let key = format!("\u{feff}{}", read_file(folder, "n.key"));
+    fs::write(folder.join("n.pem"), format!("{key}{}", read_file(folder, "n.crt").replace('\n', "\r\n"))).unwrap();
     fs::set_permissions(folder.join("n.pem"), fs::Permissions::from_mode(0o640)).unwrap();
-    let renewed = line(folder, "claviger cert renew @/n.pem --ca @/ca").unwrap();
+    let renewed = run_command(folder, "claviger cert renew @/n.pem --ca @/ca").unwrap();
     for same in ["key_hash", "uris", "hosts", "subject", "issuer"] {
         assert_eq!(renewed[same], first[same], "{same}");
     }
     assert_ne!(renewed["serial"], first["serial"]);
-    let written = x509::read(&folder.join("n.pem")).unwrap().swap_remove(0);
+    let written = x509::read_certificates(&folder.join("n.pem")).unwrap().swap_remove(0);
     assert_eq!(
         (json!(written.serial), (written.not_after.0 - written.not_before.0) / 86_400_000),
         (renewed["serial"].clone(), 30)
     );
-    assert!(read(folder, "n.pem").starts_with(&key));
+    assert!(read_file(folder, "n.pem").starts_with(&key));
     assert_eq!(fs::metadata(folder.join("n.pem")).unwrap().permissions().mode() & 0o777, 0o640);
 }
 
 #[test]
 fn refuses_to_renew_what_the_authority_has_not_signed() {
-    let folder = with_ca();
+    let folder = temp_dir_with_ca();
     let folder = folder.path();
     // The same name as ours: only the signature differs.
-    line(folder, "claviger cert create-ca --out @/other/ca").unwrap();
-    line(folder, "claviger cert issue --ca @/other/ca --out @/x --uri spiffe://example.org/claviger/operator/root")
-        .unwrap();
-    let before = read(folder, "x.crt");
-    for (words, why) in [
+    run_command(folder, "claviger cert create-ca --out @/other/ca").unwrap();
+    run_command(
+        folder,
+        "claviger cert issue --ca @/other/ca --out @/x --uri spiffe://example.org/claviger/operator/root",
+    )
+    .unwrap();
+    let before = read_file(folder, "x.crt");
+    for (words, expected) in [
         ("@/x.crt --ca @/ca", "was not signed by the authority"),
         ("@/x.crt --ca @/ca --old-ca @/x.crt", "was not signed by the authority"),
         ("@/x.key --ca @/ca", "holds no certificate"),
         ("@/ca/ca.crt --ca @/ca", "is the certificate of an authority"),
     ] {
-        let refused = line(folder, &format!("claviger cert renew {words}")).unwrap_err();
-        assert!(refused.message.contains(why), "{words}: {}", refused.message);
+        let refused = run_command(folder, &format!("claviger cert renew {words}")).unwrap_err();
+        assert!(refused.message.contains(expected), "{words}: {}", refused.message);
     }
-    assert_eq!(read(folder, "x.crt"), before);
-    line(folder, "claviger cert renew @/x.crt --ca @/ca --old-ca @/other/ca").unwrap();
-    line(folder, "claviger cert renew @/x.crt --ca @/ca").expect("now it is ours");
+    assert_eq!(read_file(folder, "x.crt"), before);
+    run_command(folder, "claviger cert renew @/x.crt --ca @/ca --old-ca @/other/ca").unwrap();
+    run_command(folder, "claviger cert renew @/x.crt --ca @/ca").expect("now it is ours");
 }
 
 #[test]
-fn a_certificate_that_ended_with_its_authority_gets_the_usual_lifetime_again() {
-    let folder = with_ca();
+fn renew_restores_default_lifetime_if_the_authority_had_shortened_it() {
+    let folder = temp_dir_with_ca();
     let folder = folder.path();
-    line(folder, "claviger cert create-ca --out @/old --days 5").unwrap();
-    line(folder, "claviger cert issue --ca @/old --out @/x --uri spiffe://example.org/claviger/service/app").unwrap();
-    line(folder, "claviger cert renew @/x.crt --ca @/ca --old-ca @/old").unwrap();
-    let renewed = x509::read(&folder.join("x.crt")).unwrap().swap_remove(0);
+    run_command(folder, "claviger cert create-ca --out @/old --days 5").unwrap();
+    run_command(folder, "claviger cert issue --ca @/old --out @/x --uri spiffe://example.org/claviger/service/app")
+        .unwrap();
+    run_command(folder, "claviger cert renew @/x.crt --ca @/ca --old-ca @/old").unwrap();
+    let renewed = x509::read_certificates(&folder.join("x.crt")).unwrap().swap_remove(0);
     assert_eq!((renewed.not_after.0 - renewed.not_before.0) / 86_400_000, 90);
 }

@@ -1,43 +1,48 @@
 //! Who may do what: calls that wait for custodians, roles, security keys and denied certificates.
 
-use super::layout::{commands, link, row, section, table};
-use crate::approval::{Approvals, policy_text};
-use crate::display::{key_hash, names, quoted, role_row, second};
+use super::layout::{command_list, link, row_with_command, section, table};
+use crate::approval::{ApprovalRequestList, policy_text};
+use crate::display::{format_key_hash, format_timestamp_seconds, join_short_names, role_row, shell_quote};
 use crate::failure::Failure;
 use crate::role;
-use crate::security_key::without_key;
+use crate::security_key::administrators_without_key;
 use claviger_client::{Client, v1};
 use maud::{Markup, html};
 
-pub async fn page(client: &Client) -> Markup {
-    let (all, roles) = match role::all(client).await {
+pub async fn render_page(client: &Client) -> Markup {
+    let (all, roles) = match role::list_all_roles(client).await {
         Ok((all, _)) => (all, None),
         Err(failure) => (Vec::new(), Some(failure)),
     };
     html! {
-        (section(Some("Calls that wait for custodians"), approvals(client).await))
+        (section(Some("Calls that wait for custodians"), approvals_section(client).await))
         (section(Some("Roles"), roles.map_or_else(|| Ok(role_table(&all)), Err)))
-        (section(Some("Security keys"), security_keys(client, &all).await))
-        (section(Some("Denied certificates"), denied(client).await))
+        (section(Some("Security keys"), security_keys_section(client, &all).await))
+        (section(Some("Denied certificates"), denied_certificates_section(client).await))
     }
 }
 
-async fn approvals(client: &Client) -> Result<Markup, Failure> {
-    let approvals = Approvals::read(client).await?;
-    let waiting: Vec<_> = approvals.calls.iter().filter(|call| call.wanted > 0).collect();
-    let done = approvals.calls.iter().filter(|call| call.done.is_some()).map(|call| {
-        let (asked, good) = (&call.petition, names(&approvals.verified(call)));
-        let texts = [second(call.done.as_ref()), asked.operation.word().to_owned(), asked.requester.to_string(), good];
-        row(texts, format!("claviger approval show {}", asked.number()))
+async fn approvals_section(client: &Client) -> Result<Markup, Failure> {
+    let approvals = ApprovalRequestList::fetch(client).await?;
+    let waiting: Vec<_> = approvals.calls.iter().filter(|call| call.required_approvals > 0).collect();
+    let done = approvals.calls.iter().filter(|call| call.done_time.is_some()).map(|call| {
+        let (pending, good) = (&call.pending, join_short_names(&approvals.verified_approvers(call)));
+        let texts = [
+            format_timestamp_seconds(call.done_time.as_ref()),
+            pending.operation.as_str().to_owned(),
+            pending.requester.to_string(),
+            good,
+        ];
+        row_with_command(texts, format!("claviger approval show {}", pending.approval_id()))
     });
     Ok(html! {
         p { "Policy: " (policy_text(&approvals.policy()).replace('`', "")) "." }
         @if waiting.is_empty() { p { "No call waits." } }
         @for call in waiting {
-            @let number = call.petition.number();
-            h3 { (call.petition.operation.word()) ", asked by " (call.petition.requester.name) }
-            (section(None, call.text().map(|text| html! { pre { (text) (call.next()) } })))
-            (commands(&[
+            @let number = call.pending.approval_id();
+            h3 { (call.pending.operation.as_str()) ", asked by " (call.pending.requester.name) }
+            (section(None, call.to_text().map(|text| html! { pre { (text) (call.next_step_hint()) } })))
+            (command_list(&[
                 ("Read and approve it", format!("claviger approval sign {number} --identity FILE")),
                 ("Withdraw it", format!("claviger approval withdraw {number}")),
             ]))
@@ -51,43 +56,47 @@ fn role_table(roles: &[v1::Role]) -> Markup {
     roles.sort_by_key(|role| &role.identity);
     let rows = roles.into_iter().map(|role| {
         let texts = role_row(role).into_iter().skip(1).map(|words| words.replace(' ', "\n"));
-        let mut row = row(texts, format!("claviger role delete {}", quoted(&role.identity)));
+        let mut row = row_with_command(texts, format!("claviger role delete {}", shell_quote(&role.identity)));
         row.insert(0, link("audit", &[("caller", &role.identity), ("since", "7d")], &role.identity));
         row
     });
     html! {
         (table("Identities; each links to its calls", &["identity", "roles", "keys", "to take all away"], rows, ""))
-        (commands(&[("Give a right", "claviger role grant URI KEY=encrypt,decrypt".into())]))
+        (command_list(&[("Give a right", "claviger role grant URI KEY=encrypt,decrypt".into())]))
     }
 }
 
-async fn security_keys(client: &Client, roles: &[v1::Role]) -> Result<Markup, Failure> {
+async fn security_keys_section(client: &Client, roles: &[v1::Role]) -> Result<Markup, Failure> {
     let answer = client.security_keys().await?;
     let keys = answer.keys.iter().map(|key| {
-        let texts = [key.identity.clone(), key.fingerprint.clone(), second(key.add_time.as_ref())];
-        row(texts, format!("claviger security-key remove {}", quoted(&key.fingerprint)))
+        let texts = [key.identity.clone(), key.fingerprint.clone(), format_timestamp_seconds(key.add_time.as_ref())];
+        row_with_command(texts, format!("claviger security-key remove {}", shell_quote(&key.fingerprint)))
     });
-    let none = without_key(roles, &answer.keys).into_iter().map(|who| {
-        row(
+    let none = administrators_without_key(roles, &answer.keys).into_iter().map(|who| {
+        row_with_command(
             [who.to_owned(), "none".into(), String::new()],
-            format!("claviger security-key add FILE.pub --for {}", quoted(who)),
+            format!("claviger security-key add FILE.pub --for {}", shell_quote(who)),
         )
     });
     Ok(html! {
         @match answer.required_time {
-            Some(since) => { p { "Dangerous calls need a security key since " (second(Some(&since))) "." } }
-            None => { p { "Security keys are not required." } (commands(&[("Require them", "claviger security-key require".into())])) }
+            Some(since) => { p { "Dangerous calls need a security key since " (format_timestamp_seconds(Some(&since))) "." } }
+            None => { p { "Security keys are not required." } (command_list(&[("Require them", "claviger security-key require".into())])) }
         }
         (table("Administrators", &["administrator", "security key", "added", "command"], keys.chain(none), ""))
     })
 }
 
-async fn denied(client: &Client) -> Result<Markup, Failure> {
-    let (all, _) = role::denied_certificates(client).await?;
-    let rows =
-        all.iter().map(|one| row(role::denied_row(one), format!("claviger role allow {}", key_hash(&one.key_hash))));
+async fn denied_certificates_section(client: &Client) -> Result<Markup, Failure> {
+    let (all, _) = role::fetch_denied_certificates(client).await?;
+    let rows = all.iter().map(|one| {
+        row_with_command(
+            role::denied_certificate_row(one),
+            format!("claviger role allow {}", format_key_hash(&one.key_hash)),
+        )
+    });
     Ok(html! {
         (table("Hashes of their keys", &["key hash", "since", "denied by", "to accept it again"], rows, "No certificate is denied."))
-        (commands(&[("Deny one", "claviger role deny --file CERTIFICATE".into())]))
+        (command_list(&[("Deny one", "claviger role deny --file CERTIFICATE".into())]))
     })
 }

@@ -1,116 +1,138 @@
 //! The keys of a tenant, and one key with its versions and users.
 
-use super::layout::{Query, cells, commands, field, link, row, section, table};
-use crate::display::{algorithm, counted, key_row, key_state, last_use, quoted, second, version_state};
+use super::layout::{Query, command_list, link, row_with_command, section, table, text_cells, text_input};
+use crate::display::{
+    algorithm_label, format_timestamp_seconds, key_row, key_state_label, last_use_date, pluralize, shell_quote,
+    version_state_label,
+};
 use crate::failure::Failure;
-use crate::html::facts;
-use crate::settings::Settings;
+use crate::html::definition_list;
+use crate::settings::CliSettings;
 use crate::{key, period, role, tenant};
 use claviger_client::{Client, v1};
-use claviger_core::policy::Use;
+use claviger_core::policy::GrantUse;
 use maud::{Markup, html};
 
 /// Keys and tenants on a page, at most.
 const ROWS_MAX: usize = 500;
 
-pub async fn list(client: &Client, settings: &Settings, query: &Query) -> Markup {
+pub async fn render_list_page(client: &Client, settings: &CliSettings, query: &Query) -> Markup {
     // Only administrators and auditors may list tenants. Others type the name.
-    let tenants = tenant::all(client).await.unwrap_or_default();
+    let tenants = tenant::list_all_tenants(client).await.unwrap_or_default();
     let usual = settings.tenant().map(|tenant| tenant.to_string()).unwrap_or_default();
     let usual = if tenants.contains(&usual) { &usual } else { tenants.first().unwrap_or(&usual) };
     let (tenant, part) = (query.get("tenant").unwrap_or(usual), query.get("part").unwrap_or_default());
     html! {
         form action="keys" {
-            (field("tenant", "Tenant", tenant))
-            (field("part", "Name or label contains", part))
+            (text_input("tenant", "Tenant", tenant))
+            (text_input("part", "Name or label contains", part))
             button type="submit" { "Show keys" }
         }
         @if tenants.len() > 1 {
             p { "Tenants:" @for name in tenants.iter().take(ROWS_MAX) { " " (link("keys", &[("tenant", name)], name)) } }
         }
-        (section(Some(&format!("Tenant {tenant}")), keys_of(client, tenant, part).await))
+        (section(Some(&format!("Tenant {tenant}")), tenant_keys_section(client, tenant, part).await))
     }
 }
 
-async fn keys_of(client: &Client, tenant: &str, part: &str) -> Result<Markup, Failure> {
+async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Result<Markup, Failure> {
     let short = |key: &v1::Key| key.name.split_once("/keys/").map_or(&*key.name, |(_, short)| short).to_owned();
-    let (mut keys, _) = key::all(client, tenant).await?;
-    keys.retain(|key| short(key).contains(part) || labels(key).contains(part));
+    let (mut keys, _) = key::list_all_keys(client, tenant).await?;
+    keys.retain(|key| short(key).contains(part) || labels_text(key).contains(part));
     keys.sort_by(|a, b| a.name.cmp(&b.name));
     let rows = keys.iter().take(ROWS_MAX).map(|key| {
-        let (state, next) = (key_row(key).swap_remove(1), second(key.next_rotation_time.as_ref()));
-        let mut row = cells([state, algorithm(key.algorithm), key.primary_version.to_string(), next, labels(key)]);
+        let (state, next) = (key_row(key).swap_remove(1), format_timestamp_seconds(key.next_rotation_time.as_ref()));
+        let mut row = text_cells([
+            state,
+            algorithm_label(key.algorithm),
+            key.primary_version.to_string(),
+            next,
+            labels_text(key),
+        ]);
         row.insert(0, link("key", &[("name", &key.name)], &short(key)));
         row
     });
     let head = ["key", "state", "algorithm", "version", "next rotation", "labels"];
     Ok(html! {
         @if keys.len() > ROWS_MAX { p { "These are the first " (ROWS_MAX) ". Type a part of a name to find others." } }
-        (table(&counted(keys.len(), "key"), &head, rows, "No key matches. Check the name of the tenant, too."))
-        (commands(&[("Create a key", format!("claviger key create {}", quoted(&format!("tenants/{tenant}/keys/NAME"))))]))
+        (table(&pluralize(keys.len(), "key"), &head, rows, "No key matches. Check the name of the tenant, too."))
+        (command_list(&[("Create a key", format!("claviger key create {}", shell_quote(&format!("tenants/{tenant}/keys/NAME"))))]))
     })
 }
 
-fn labels(key: &v1::Key) -> String {
+fn labels_text(key: &v1::Key) -> String {
     key.labels.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
 }
 
-pub async fn one(client: &Client, query: &Query) -> Markup {
+pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
     let key = match client.get_key(query.get("name").unwrap_or_default()).await {
         Ok(answer) => answer.key.unwrap_or_default(),
         Err(error) => return section(None, Err(error.into())),
     };
-    let (name, yes) = (quoted(&key.name), |is: bool| if is { "yes" } else { "no" }.to_owned());
+    let (name, yes) = (shell_quote(&key.name), |is: bool| if is { "yes" } else { "no" }.to_owned());
     let version = |version: &v1::KeyVersion| {
-        let (state, destroyed) = (version_state(version), second(version.destroy_time.as_ref()));
+        let (state, destroyed) =
+            (version_state_label(version), format_timestamp_seconds(version.destroy_time.as_ref()));
         let verb = [("enabled", "disable"), ("disabled", "enable"), ("destroy_scheduled", "restore")]
             .into_iter()
             .find(|(of, _)| *of == state);
-        let used = last_use(version).unwrap_or_else(|| "not recorded".into());
-        let texts = [version.number.to_string(), state.into(), second(version.create_time.as_ref()), used, destroyed];
-        row(texts, verb.map(|(_, verb)| format!("claviger key {verb} {name} --version {}", version.number)))
+        let used = last_use_date(version).unwrap_or_else(|| "not recorded".into());
+        let texts = [
+            version.number.to_string(),
+            state.into(),
+            format_timestamp_seconds(version.create_time.as_ref()),
+            used,
+            destroyed,
+        ];
+        row_with_command(
+            texts,
+            verb.map(|(_, verb)| format!("claviger key {verb} {name} --version {}", version.number)),
+        )
     };
     let switch = match key.state() {
         v1::KeyState::Enabled => ("Disable it", format!("claviger key disable {name}")),
         _ => ("Enable it", format!("claviger key enable {name}")),
     };
     html! {
-        (facts(&[
+        (definition_list(&[
             ("Name", key.name.clone()),
-            ("State", key_state(key.state).into()),
-            ("Algorithm", algorithm(key.algorithm)),
-            ("Rotated every", key.rotation_period.map_or("no schedule".into(), period::text)),
-            ("Next rotation", second(key.next_rotation_time.as_ref())),
+            ("State", key_state_label(key.state).into()),
+            ("Algorithm", algorithm_label(key.algorithm)),
+            ("Rotated every", key.rotation_period.map_or("no schedule".into(), period::to_text)),
+            ("Next rotation", format_timestamp_seconds(key.next_rotation_time.as_ref())),
             ("Lowest version in use", key.min_decrypt_version.to_string()),
             ("Protected", yes(key.deletion_protected)),
             ("Exportable", yes(key.exportable)),
-            ("Labels", labels(&key)),
+            ("Labels", labels_text(&key)),
         ]))
         p { (link("audit", &[("key", &key.name), ("since", "7d")], "Calls about this key in the last 7 days")) }
-        (commands(&[("Rotate it", format!("claviger key rotate {name}")), switch]))
+        (command_list(&[("Rotate it", format!("claviger key rotate {name}")), switch]))
         h2 { "Versions" }
         (table("Newest first", &["version", "state", "created", "last used", "destruction", "command"], key.versions.iter().rev().map(version), ""))
-        (section(Some("Who may use it"), users(client, &key.name).await))
+        (section(Some("Who may use it"), key_users_section(client, &key.name).await))
     }
 }
 
-async fn users(client: &Client, name: &str) -> Result<Markup, Failure> {
+async fn key_users_section(client: &Client, name: &str) -> Result<Markup, Failure> {
     let covers = |grant: &&v1::KeyGrant| {
         grant.key == name || grant.key.strip_suffix('*').is_some_and(|tenant| name.starts_with(tenant))
     };
     let mut rows = Vec::new();
-    for role in role::all(client).await?.0 {
+    for role in role::list_all_roles(client).await?.0 {
         for grant in role.keys.iter().filter(covers) {
-            let uses = role::allowed(grant).map(Use::word).collect::<Vec<_>>().join(",");
-            let revoke =
-                format!("claviger role revoke {} {}", quoted(&role.identity), quoted(&format!("{}={uses}", grant.key)));
+            let uses = role::allowed_uses(grant).map(GrantUse::as_str).collect::<Vec<_>>().join(",");
+            let revoke = format!(
+                "claviger role revoke {} {}",
+                shell_quote(&role.identity),
+                shell_quote(&format!("{}={uses}", grant.key))
+            );
             let reach =
                 if grant.key == name { "this key" } else { "all keys of the tenant: the command takes them all away" };
-            rows.push(row([role.identity.clone(), uses, reach.to_owned()], revoke));
+            rows.push(row_with_command([role.identity.clone(), uses, reach.to_owned()], revoke));
         }
     }
     Ok(html! {
         (table("Rights to this key", &["identity", "rights", "granted for", "to take them away"], rows, "No identity has a right to it."))
-        (commands(&[("Give a right", format!("claviger role grant URI {}", quoted(&format!("{name}=encrypt,decrypt"))))]))
+        (command_list(&[("Give a right", format!("claviger role grant URI {}", shell_quote(&format!("{name}=encrypt,decrypt"))))]))
     })
 }

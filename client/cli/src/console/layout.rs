@@ -5,7 +5,7 @@ use crate::html;
 use maud::{Markup, html};
 
 /// No script runs but our own file, and nothing is loaded from elsewhere.
-pub const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'";
+pub const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'";
 
 const PAGES: [(&str, &str); 6] = [
     ("", "Cluster"),
@@ -16,7 +16,7 @@ const PAGES: [(&str, &str); 6] = [
     ("report", "Report"),
 ];
 
-pub fn page(name: &str, title: &str, identity: &str, body: &Markup) -> String {
+pub fn render_page(name: &str, title: &str, identity: &str, body: &Markup) -> String {
     let page = html! {
         header {
             a.skip href="#main" { "Skip to the content" }
@@ -28,12 +28,12 @@ pub fn page(name: &str, title: &str, identity: &str, body: &Markup) -> String {
         }
         main id="main" tabindex="-1" { h1 { (title) } (body) }
     };
-    html::document(&format!("{title} - Claviger"), POLICY, &page)
+    html::document(&format!("{title} - Claviger"), CONTENT_POLICY, &page)
 }
 
 /// A page that reveals nothing about the cluster.
-pub fn refusal(sentence: &str) -> String {
-    html::document("Claviger", POLICY, &html! { main { h1 { "Claviger" } p { (sentence) } } })
+pub fn refusal_page(sentence: &str) -> String {
+    html::document("Claviger", CONTENT_POLICY, &html! { main { h1 { "Claviger" } p { (sentence) } } })
 }
 
 /// A part of a page, or why it cannot be shown. The other parts do not depend on it: roles differ, and the cluster may be sealed.
@@ -44,14 +44,14 @@ pub fn section(title: Option<&str>, body: Result<Markup, Failure>) -> Markup {
             Ok(body) => (body),
             Err(failure) => {
                 p.alert { "Cannot be shown: " (failure.message) }
-                @if let Some(next) = failure.next { p { "Next: " (with_code(&next)) } }
+                @if let Some(next) = failure.next { p { "Next: " (render_backticks_as_code(&next)) } }
             }
         }
     }
 }
 
 /// Renders the parts between backticks as code.
-fn with_code(text: &str) -> Markup {
+fn render_backticks_as_code(text: &str) -> Markup {
     html! { @for (number, part) in text.split('`').enumerate() { @if number % 2 == 1 { code { (part) } } @else { (part) } } }
 }
 
@@ -66,20 +66,20 @@ pub fn table(caption: &str, head: &[&str], rows: impl IntoIterator<Item = Vec<Ma
 }
 
 /// Cells of text.
-pub fn cells(texts: impl IntoIterator<Item = String>) -> Vec<Markup> {
+pub fn text_cells(texts: impl IntoIterator<Item = String>) -> Vec<Markup> {
     texts.into_iter().map(|text| html! { (text) }).collect()
 }
 
 /// Cells of text, and a last one with a command, if there is one.
-pub fn row(texts: impl IntoIterator<Item = String>, command: impl Into<Option<String>>) -> Vec<Markup> {
-    let mut cells = cells(texts);
-    cells.push(command.into().map(|line| html::command(&line)).unwrap_or_default());
+pub fn row_with_command(texts: impl IntoIterator<Item = String>, command: impl Into<Option<String>>) -> Vec<Markup> {
+    let mut cells = text_cells(texts);
+    cells.push(command.into().map(|line| html::shell_command(&line)).unwrap_or_default());
     cells
 }
 
 /// A list of commands, each under its purpose.
-pub fn commands(all: &[(&str, String)]) -> Markup {
-    html! { dl { @for (purpose, line) in all { dt { (purpose) } dd { (html::command(line)) } } } }
+pub fn command_list(all: &[(&str, String)]) -> Markup {
+    html! { dl { @for (purpose, line) in all { dt { (purpose) } dd { (html::shell_command(line)) } } } }
 }
 
 /// A link to another page of the console.
@@ -88,7 +88,7 @@ pub fn link(page: &str, query: &[(&str, &str)], text: &str) -> Markup {
     html! { a href={ "./" (page) "?" (query) } { (text) } }
 }
 
-pub fn field(name: &str, label: &str, value: &str) -> Markup {
+pub fn text_input(name: &str, label: &str, value: &str) -> Markup {
     html! { label { (label) input type="text" name=(name) value=(value) spellcheck="false"; } }
 }
 
@@ -96,7 +96,7 @@ pub fn field(name: &str, label: &str, value: &str) -> Markup {
 pub struct Query(Vec<(String, String)>);
 
 impl Query {
-    pub fn of(query: Option<&str>) -> Query {
+    pub fn parse(query: Option<&str>) -> Query {
         Query(form_urlencoded::parse(query.unwrap_or_default().as_bytes()).into_owned().collect())
     }
 

@@ -1,7 +1,7 @@
 //! Lets only the caller's own browser in. Other users of this machine can reach the port, and so can any web page in the browser.
 
 use crate::random;
-use claviger_core::crypto::equal;
+use claviger_core::crypto::constant_time_eq;
 use hyper::Request;
 use hyper::header::{COOKIE, HOST};
 use std::cell::RefCell;
@@ -16,28 +16,28 @@ pub struct Login {
     folder: String,
 }
 
-pub enum Admission<'a> {
+pub enum LoginDecision<'a> {
     /// The name of the page that is asked for.
     Page(&'a str),
     /// The one-time address was used. Set this cookie, and send the browser home.
-    Begun {
+    LoggedIn {
         cookie: String,
         home: String,
     },
     Refused,
 }
 
-fn random_word() -> String {
-    hex::encode(random::fresh::<16>().spend())
+fn random_token() -> String {
+    hex::encode(random::fresh_bytes::<16>().into_bytes())
 }
 
 impl Login {
     pub fn new(address: SocketAddr) -> Login {
         Login {
             address,
-            token: RefCell::new(random_word()),
-            cookie: random_word(),
-            folder: format!("/{}/", random_word()),
+            token: RefCell::new(random_token()),
+            cookie: random_token(),
+            folder: format!("/{}/", random_token()),
         }
     }
 
@@ -46,21 +46,24 @@ impl Login {
         format!("http://{}/login/{}", self.address, self.token.borrow())
     }
 
-    pub fn admit<'a>(&self, request: &'a Request<()>) -> Admission<'a> {
+    pub fn check_request<'a>(&self, request: &'a Request<()>) -> LoginDecision<'a> {
         let header = |name| request.headers().get_all(name).into_iter().filter_map(|value| value.to_str().ok());
         // Against DNS rebinding. The port may differ behind `ssh -L`.
         if !header(HOST).next().is_some_and(|host| matches!(host.split(':').next(), Some("127.0.0.1" | "localhost"))) {
-            return Admission::Refused;
+            return LoginDecision::Refused;
         }
         let path = request.uri().path();
-        if path.strip_prefix("/login/").is_some_and(|token| equal(token.as_bytes(), self.token.borrow().as_bytes())) {
-            self.token.replace(random_word());
+        if path
+            .strip_prefix("/login/")
+            .is_some_and(|token| constant_time_eq(token.as_bytes(), self.token.borrow().as_bytes()))
+        {
+            self.token.replace(random_token());
             let cookie = format!("claviger={}; Path={}; HttpOnly; SameSite=Strict", self.cookie, self.folder);
-            return Admission::Begun { cookie, home: self.folder.clone() };
+            return LoginDecision::LoggedIn { cookie, home: self.folder.clone() };
         }
         let mut cookies =
             header(COOKIE).flat_map(|all| all.split(';')).filter_map(|one| one.trim().strip_prefix("claviger="));
-        let is_ours = cookies.any(|cookie| equal(cookie.as_bytes(), self.cookie.as_bytes()));
-        path.strip_prefix(&self.folder).filter(|_| is_ours).map_or(Admission::Refused, Admission::Page)
+        let is_ours = cookies.any(|cookie| constant_time_eq(cookie.as_bytes(), self.cookie.as_bytes()));
+        path.strip_prefix(&self.folder).filter(|_| is_ours).map_or(LoginDecision::Refused, LoginDecision::Page)
     }
 }

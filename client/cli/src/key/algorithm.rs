@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::sync::LazyLock;
 
 static NAMES: LazyLock<Vec<String>> =
-    LazyLock::new(|| Algorithm::ALL.iter().map(|known| known.word().to_lowercase()).collect());
+    LazyLock::new(|| Algorithm::ALL.iter().map(|known| known.as_str().to_lowercase()).collect());
 
 /// Parts of the names of Vault, AWS, OpenSSL and JOSE, and the same in our words.
 const SYNONYMS: [(&str, &str); 13] = [
@@ -31,14 +31,14 @@ const SYNONYMS: [(&str, &str); 13] = [
 #[derive(Clone)]
 struct AlgorithmParser;
 
-pub fn algorithms() -> impl TypedValueParser<Value = Algorithm> {
+pub fn algorithm_parser() -> impl TypedValueParser<Value = Algorithm> {
     AlgorithmParser.try_map(|name| match name.to_uppercase().as_str() {
         "ED25519" => Ok(Algorithm::EcSignEd25519),
-        name => Algorithm::from_word(name).ok_or("unknown"),
+        name => Algorithm::from_label(name).ok_or("unknown"),
     })
 }
 
-fn values() -> impl Iterator<Item = PossibleValue> {
+fn algorithm_values() -> impl Iterator<Item = PossibleValue> {
     NAMES.iter().map(|name| PossibleValue::new(name.as_str()).aliases((name == "ec_sign_ed25519").then_some("ed25519")))
 }
 
@@ -51,9 +51,9 @@ impl TypedValueParser for AlgorithmParser {
         arg: Option<&clap::Arg>,
         typed: &OsStr,
     ) -> Result<String, clap::Error> {
-        PossibleValuesParser::new(values()).parse_ref(command, arg, typed).map_err(|mut error| {
+        PossibleValuesParser::new(algorithm_values()).parse_ref(command, arg, typed).map_err(|mut error| {
             error.remove(ContextKind::SuggestedValue);
-            let similar = similar(&typed.to_string_lossy());
+            let similar = find_similar_names(&typed.to_string_lossy());
             if !similar.is_empty() {
                 error.remove(ContextKind::ValidValue);
                 error.insert(ContextKind::SuggestedValue, ContextValue::Strings(similar));
@@ -63,17 +63,18 @@ impl TypedValueParser for AlgorithmParser {
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
-        Some(Box::new(values()))
+        Some(Box::new(algorithm_values()))
     }
 }
 
 /// The names that share the most words and numbers with `typed`. A shared number alone does not count.
-fn similar(typed: &str) -> Vec<String> {
+fn find_similar_names(typed: &str) -> Vec<String> {
     let typed = typed.to_lowercase();
     let ours = |part| SYNONYMS.iter().find(|(theirs, _)| *theirs == part).map_or(part, |(_, ours)| *ours).split(' ');
-    let wanted: Vec<&str> = parts(&typed).flat_map(ours).collect();
+    let wanted: Vec<&str> = split_words_and_numbers(&typed).flat_map(ours).collect();
     let score = |name: &str| {
-        let shared: Vec<&str> = wanted.iter().copied().filter(|part| parts(name).any(|own| own == *part)).collect();
+        let shared: Vec<&str> =
+            wanted.iter().copied().filter(|part| split_words_and_numbers(name).any(|own| own == *part)).collect();
         if shared.iter().any(|part| part.starts_with(char::is_alphabetic)) { shared.len() } else { 0 }
     };
     let best = NAMES.iter().map(|name| score(name)).max().filter(|best| *best > 0);
@@ -81,7 +82,7 @@ fn similar(typed: &str) -> Vec<String> {
 }
 
 /// The runs of letters and of digits.
-fn parts(name: &str) -> impl Iterator<Item = &str> {
+fn split_words_and_numbers(name: &str) -> impl Iterator<Item = &str> {
     let runs = name.as_bytes().chunk_by(|a, b| {
         (a.is_ascii_digit() && b.is_ascii_digit()) || (a.is_ascii_alphabetic() && b.is_ascii_alphabetic())
     });
@@ -95,7 +96,7 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn proposes_an_algorithm_that_does_the_same() {
+    fn parser_suggests_an_equivalent_algorithm() {
         for (typed, wanted) in [
             ("ES384", "ec_sign_p384_sha384"),
             ("EdDSA", "ec_sign_ed25519"),
@@ -107,10 +108,10 @@ mod tests {
             ("rsa-2048", "rsa_sign_pss_2048_sha256 rsa_sign_pkcs1_2048_sha256 rsa_decrypt_oaep_2048_sha256"),
             ("secp256k1", ""),
         ] {
-            assert_eq!(similar(typed).join(" "), wanted, "{typed}");
+            assert_eq!(find_similar_names(typed).join(" "), wanted, "{typed}");
         }
         let refused = Cli::try_parse_from("claviger key create k --algorithm ecdsa-p256".split(' '));
-        let told = refused.err().unwrap().to_string();
-        assert!(told.contains("'ec_sign_p256_sha256'") && !told.contains("ecdh"), "{told}");
+        let message = refused.err().unwrap().to_string();
+        assert!(message.contains("'ec_sign_p256_sha256'") && !message.contains("ecdh"), "{message}");
     }
 }

@@ -1,8 +1,8 @@
 //! Recognizes the DER structures that hold keys, and converts those that a node does not take.
 
 use crate::failure::Failure;
-use crate::text::WipedBytes;
-use claviger_core::algorithm::{Algorithm, Family, Hash, RsaScheme};
+use crate::text_encoding::WipedBytes;
+use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme};
 use claviger_core::crypto::key_encoding;
 use claviger_core::crypto::private::PrivateKey;
 use claviger_core::secret::SecretBytes;
@@ -37,7 +37,7 @@ const KINDS: &[(&str, &str, bool)] = &[
     ("1.3.6.1.4.1.62253.25722", "an X-Wing key", true),
 ];
 
-pub enum Structure {
+pub enum DerStructure {
     /// PKCS #8, PKCS #1 or SEC 1.
     PrivateKey,
     /// PKCS #8 under a passphrase.
@@ -52,27 +52,29 @@ pub enum Structure {
     Unknown,
 }
 
-pub fn structure(bytes: &[u8]) -> Structure {
+pub fn detect_structure(bytes: &[u8]) -> DerStructure {
     use Tag::{BitString, Integer, OctetString, Sequence};
-    match (bytes, &elements(bytes).iter().map(Tagged::tag).collect::<Vec<_>>()[..]) {
+    match (bytes, &parse_sequence(bytes).iter().map(Tagged::tag).collect::<Vec<_>>()[..]) {
         // Version 3. PKCS #12 may be in BER, without a length.
-        ([0x30, 0x80, 2, 1, 3, 0x30, ..] | [0x30, 0x82, _, _, 2, 1, 3, 0x30, ..], _) => Structure::Pkcs12,
-        ([0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, ..] | [0xce, 0xce, 0xce, 0xce, 0, 0, 0, ..], _) => Structure::JavaKeyStore,
-        (_, [Integer, Integer]) => Structure::RsaPublicKey,
-        (_, [Integer, _, ..]) => Structure::PrivateKey,
-        (_, [Sequence, OctetString]) => Structure::Encrypted,
-        (_, [Sequence, BitString]) => Structure::PublicKey,
-        (_, [Sequence, Sequence, BitString]) => Structure::Certificate,
-        _ => Structure::Unknown,
+        ([0x30, 0x80, 2, 1, 3, 0x30, ..] | [0x30, 0x82, _, _, 2, 1, 3, 0x30, ..], _) => DerStructure::Pkcs12,
+        ([0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, ..] | [0xce, 0xce, 0xce, 0xce, 0, 0, 0, ..], _) => {
+            DerStructure::JavaKeyStore
+        }
+        (_, [Integer, Integer]) => DerStructure::RsaPublicKey,
+        (_, [Integer, _, ..]) => DerStructure::PrivateKey,
+        (_, [Sequence, OctetString]) => DerStructure::Encrypted,
+        (_, [Sequence, BitString]) => DerStructure::PublicKey,
+        (_, [Sequence, Sequence, BitString]) => DerStructure::Certificate,
+        _ => DerStructure::Unknown,
     }
 }
 
 /// Empty unless `der` is one sequence.
-fn elements(der: &[u8]) -> Vec<AnyRef<'_>> {
-    AnyRef::from_der(der).map(children).unwrap_or_default()
+fn parse_sequence(der: &[u8]) -> Vec<AnyRef<'_>> {
+    AnyRef::from_der(der).map(sequence_elements).unwrap_or_default()
 }
 
-fn children(sequence: AnyRef<'_>) -> Vec<AnyRef<'_>> {
+fn sequence_elements(sequence: AnyRef<'_>) -> Vec<AnyRef<'_>> {
     let all = sequence.sequence(|reader| {
         let mut all = Vec::new();
         while !reader.is_finished() {
@@ -84,7 +86,7 @@ fn children(sequence: AnyRef<'_>) -> Vec<AnyRef<'_>> {
 }
 
 /// The identifier of the key's curve or algorithm, and the key inside. For private keys, and for a SubjectPublicKeyInfo.
-fn identify(der: &[u8]) -> Option<(ObjectIdentifier, &[u8])> {
+fn split_oid_and_key(der: &[u8]) -> Option<(ObjectIdentifier, &[u8])> {
     let kind = |algorithm: AlgorithmIdentifierRef<'_>| algorithm.parameters_oid().unwrap_or(algorithm.oid);
     if let Ok(info) = PrivateKeyInfoRef::from_der(der) {
         return Some((kind(info.algorithm), info.private_key.as_bytes()));
@@ -92,7 +94,7 @@ fn identify(der: &[u8]) -> Option<(ObjectIdentifier, &[u8])> {
     if let Ok(info) = SubjectPublicKeyInfoRef::from_der(der) {
         return Some((kind(info.algorithm), info.subject_public_key.raw_bytes()));
     }
-    match elements(der)[..] {
+    match parse_sequence(der)[..] {
         [_, scalar, curve, ..] if scalar.tag() == Tag::OctetString => {
             Some((ObjectIdentifier::from_der(curve.value()).ok()?, der))
         }
@@ -100,31 +102,31 @@ fn identify(der: &[u8]) -> Option<(ObjectIdentifier, &[u8])> {
     }
 }
 
-fn kind_of(oid: ObjectIdentifier) -> Option<(&'static str, bool)> {
+fn look_up_key_kind(oid: ObjectIdentifier) -> Option<(&'static str, bool)> {
     KINDS.iter().find(|(known, ..)| *known == oid.to_string()).map(|(_, name, supported)| (*name, *supported))
 }
 
 /// Such as "an RSA key of 2048 bits".
-pub fn describe(der: &[u8]) -> Option<String> {
-    let (oid, key) = identify(der)?;
+pub fn describe_key(der: &[u8]) -> Option<String> {
+    let (oid, key) = split_oid_and_key(der)?;
     if oid != RSA && oid != RSA_PSS {
-        return Some(kind_of(oid).map_or(format!("a key of the type {oid}"), |(name, _)| name.into()));
+        return Some(look_up_key_kind(oid).map_or(format!("a key of the type {oid}"), |(name, _)| name.into()));
     }
     // A private key has its version in front of the modulus.
-    let numbers = elements(key);
+    let numbers = parse_sequence(key);
     let modulus = numbers.get(usize::from(numbers.len() > 2))?.decode_as::<UintRef<'_>>().ok()?.as_bytes();
     let bits = modulus.len() * 8 - modulus.first()?.leading_zeros() as usize;
     Some(format!("an {} key of {bits} bits", if oid == RSA { "RSA" } else { "RSA-PSS" }))
 }
 
 /// Why Claviger cannot take a private key that may well be valid.
-pub fn unsupported(der: &[u8]) -> Option<&'static str> {
-    let (oid, key) = identify(der)?;
-    match kind_of(oid) {
+pub fn unsupported_reason(der: &[u8]) -> Option<&'static str> {
+    let (oid, key) = split_oid_and_key(der)?;
+    match look_up_key_kind(oid) {
         None if oid == RSA => {
-            let has_size = |bits| describe(der).is_some_and(|what| what.ends_with(&format!(" {bits} bits")));
+            let has_size = |bits| describe_key(der).is_some_and(|what| what.ends_with(&format!(" {bits} bits")));
             match [2048, 3072, 4096].into_iter().any(has_size) {
-                true => (elements(key).len() > 9).then_some("holds a key with more than two primes"),
+                true => (parse_sequence(key).len() > 9).then_some("holds a key with more than two primes"),
                 false => Some("must hold an RSA key of 2048, 3072 or 4096 bits"),
             }
         }
@@ -135,18 +137,18 @@ pub fn unsupported(der: &[u8]) -> Option<&'static str> {
 }
 
 /// The PKCS #1 key inside an RSA-PSS key (RFC 4055 §3.1), if its limits allow `algorithm`. Other keys stay as they are.
-pub fn without_pss_label(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Failure> {
+pub fn unwrap_rsa_pss_key(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Failure> {
     let Some(info) = PrivateKeyInfoRef::from_der(der).ok().filter(|info| info.algorithm.oid == RSA_PSS) else {
         return Ok(der);
     };
     let Family::Rsa(RsaScheme::Pss, _, hash) = algorithm.family() else {
         return Err(Failure::new("holds an RSA-PSS key, which only signs with PSS")
-            .next("give an --algorithm that begins with rsa_sign_pss"));
+            .with_next_step("give an --algorithm that begins with rsa_sign_pss"));
     };
-    let (oid, digest_bytes) = if hash == Hash::Sha512 { (SHA_512, 64) } else { (SHA_256, 32) };
+    let (oid, digest_bytes) = if hash == HashAlgorithm::Sha512 { (SHA_512, 64) } else { (SHA_256, 32) };
     let names_hash = |field: &AnyRef<'_>| field.value().windows(oid.as_bytes().len()).any(|at| at == oid.as_bytes());
     // An absent hash is SHA-1. The length of the salt is a minimum.
-    let allows = |limits: AnyRef<'_>| match &children(limits)[..] {
+    let allows = |limits: AnyRef<'_>| match &sequence_elements(limits)[..] {
         [hash, mask, salt @ ..] => {
             let is_short =
                 |salt: &AnyRef<'_>| <u8 as Decode>::from_der(salt.value()).is_ok_and(|bytes| bytes <= digest_bytes);
@@ -158,11 +160,11 @@ pub fn without_pss_label(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Fail
         return Ok(info.private_key.as_bytes());
     }
     Err(Failure::new("holds an RSA-PSS key that is limited to another hash, MGF1 hash or salt than this algorithm has")
-        .next("verifiers that know these limits will refuse the signatures; to drop them, give it as <(openssl rsa -in FILE -traditional)"))
+        .with_next_step("verifiers that know these limits will refuse the signatures; to drop them, give it as <(openssl rsa -in FILE -traditional)"))
 }
 
 /// A sequence of numbers, as both keys of PKCS #1 are.
-pub fn integers<const N: usize>(numbers: [&[u8]; N]) -> Option<WipedBytes> {
+pub fn encode_integer_sequence<const N: usize>(numbers: [&[u8]; N]) -> Option<WipedBytes> {
     let numbers: Vec<_> = numbers.iter().map(|number| UintRef::new(number).ok()).collect::<Option<_>>()?;
     encode(&<[UintRef<'_>; N]>::try_from(numbers).ok()?)
 }
@@ -174,14 +176,14 @@ pub fn rsa_public_key_info(key: &[u8]) -> Option<Vec<u8>> {
     Some(encode(&info)?.to_vec())
 }
 
-pub fn certified_key(certificate: &[u8]) -> Option<Vec<u8>> {
+pub fn public_key_of_certificate(certificate: &[u8]) -> Option<Vec<u8>> {
     Some(CertificateFields::from_der(certificate)?.public_key_info().to_vec())
 }
 
 /// PKCS #8 for a seed or a scalar. Fails unless `public` is its raw public key.
 pub fn private_key_info(algorithm: Algorithm, secret: &[u8], public: &[u8]) -> Result<WipedBytes, Failure> {
-    let secret = SecretBytes::take(secret.to_vec());
-    let is_pair = |key: PrivateKey| identify(key.public_key()).is_some_and(|(_, own)| own == public);
+    let secret = SecretBytes::from_vec(secret.to_vec());
+    let is_pair = |key: PrivateKey| split_oid_and_key(key.public_key()).is_some_and(|(_, own)| own == public);
     key_encoding::encode(algorithm, &secret)
         .filter(|_| PrivateKey::parse(algorithm, &secret).is_some_and(is_pair))
         .map(|der| Zeroizing::new(der.expose_owned()))

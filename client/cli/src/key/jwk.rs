@@ -2,7 +2,7 @@
 
 use super::der;
 use crate::failure::Failure;
-use crate::text::{self, WipedBytes};
+use crate::text_encoding::{self, WipedBytes};
 use claviger_core::algorithm::Algorithm;
 use serde::Deserialize;
 use zeroize::Zeroizing;
@@ -36,7 +36,7 @@ impl<'a> Jwk<'a> {
         if let Some(keys) = jwk.keys.take() {
             [jwk] = <[Jwk<'a>; 1]>::try_from(keys).map_err(|keys| {
                 Failure::new(format!("is a set of {} JWKs, and must hold one key", keys.len()))
-                    .next("choose one: give it as <(jq '.keys[0]' FILE)")
+                    .with_next_step("choose one: give it as <(jq '.keys[0]' FILE)")
             })?;
         }
         if jwk.kty.is_some() { Ok(jwk) } else { Err(other()) }
@@ -44,7 +44,7 @@ impl<'a> Jwk<'a> {
 
     /// The bytes of an AES or HMAC key.
     pub fn secret_key(&self) -> Result<WipedBytes, Failure> {
-        if self.kty == Some("oct") { member("k", self.k) } else { Err(self.unfit()) }
+        if self.kty == Some("oct") { decode_member("k", self.k) } else { Err(self.wrong_type_error()) }
     }
 
     /// In PKCS #1 or PKCS #8.
@@ -54,50 +54,61 @@ impl<'a> Jwk<'a> {
                 return Err(Failure::new("is the JWK of a public key, not of a private key"));
             }
             (Some("RSA"), _) => {
-                let (n, e, d) = (member("n", self.n)?, member("e", self.e)?, member("d", self.d)?);
-                let (p, q) = (member("p", self.p)?, member("q", self.q)?);
-                let (dp, dq, qi) = (member("dp", self.dp)?, member("dq", self.dq)?, member("qi", self.qi)?);
-                return der::integers([&[0], &n, &e, &d, &p, &q, &dp, &dq, &qi]).ok_or_else(|| self.unfit());
+                let (n, e, d) = (decode_member("n", self.n)?, decode_member("e", self.e)?, decode_member("d", self.d)?);
+                let (p, q) = (decode_member("p", self.p)?, decode_member("q", self.q)?);
+                let (dp, dq, qi) =
+                    (decode_member("dp", self.dp)?, decode_member("dq", self.dq)?, decode_member("qi", self.qi)?);
+                return der::encode_integer_sequence([&[0], &n, &e, &d, &p, &q, &dp, &dq, &qi])
+                    .ok_or_else(|| self.wrong_type_error());
             }
             (Some("EC"), Some("P-256")) => (Algorithm::EcdhP256, 32),
             (Some("EC"), Some("P-384")) => (Algorithm::EcdhP384, 48),
             (Some("OKP"), Some("Ed25519")) => (Algorithm::EcSignEd25519, 0),
             (Some("OKP"), Some("X25519")) => (Algorithm::EcdhX25519, 0),
-            _ => return Err(self.unfit()),
+            _ => return Err(self.wrong_type_error()),
         };
-        let public = if self.kty == Some("OKP") { member("x", self.x)?.to_vec() } else { self.point(width)? };
-        der::private_key_info(algorithm, &widen(&member("d", self.d)?, width), &public)
+        let public = if self.kty == Some("OKP") {
+            decode_member("x", self.x)?.to_vec()
+        } else {
+            self.uncompressed_point(width)?
+        };
+        der::private_key_info(algorithm, &left_pad(&decode_member("d", self.d)?, width), &public)
     }
 
     /// A SubjectPublicKeyInfo for RSA; the raw key for the curves of ECDH.
     pub fn public_key(&self) -> Result<Vec<u8>, Failure> {
         match (self.kty, self.crv) {
-            (Some("RSA"), _) => der::integers([&member("n", self.n)?, &member("e", self.e)?])
-                .and_then(|key| der::rsa_public_key_info(&key))
-                .ok_or_else(|| self.unfit()),
-            (Some("EC"), Some("P-256")) => self.point(32),
-            (Some("EC"), Some("P-384")) => self.point(48),
-            (Some("OKP"), Some("X25519")) => Ok(member("x", self.x)?.to_vec()),
-            _ => Err(self.unfit()),
+            (Some("RSA"), _) => {
+                der::encode_integer_sequence([&decode_member("n", self.n)?, &decode_member("e", self.e)?])
+                    .and_then(|key| der::rsa_public_key_info(&key))
+                    .ok_or_else(|| self.wrong_type_error())
+            }
+            (Some("EC"), Some("P-256")) => self.uncompressed_point(32),
+            (Some("EC"), Some("P-384")) => self.uncompressed_point(48),
+            (Some("OKP"), Some("X25519")) => Ok(decode_member("x", self.x)?.to_vec()),
+            _ => Err(self.wrong_type_error()),
         }
     }
 
     /// Uncompressed (SEC 1 §2.3.3).
-    fn point(&self, width: usize) -> Result<Vec<u8>, Failure> {
-        Ok([&[4][..], &widen(&member("x", self.x)?, width), &widen(&member("y", self.y)?, width)].concat())
+    fn uncompressed_point(&self, width: usize) -> Result<Vec<u8>, Failure> {
+        Ok([&[4][..], &left_pad(&decode_member("x", self.x)?, width), &left_pad(&decode_member("y", self.y)?, width)]
+            .concat())
     }
 
-    fn unfit(&self) -> Failure {
+    fn wrong_type_error(&self) -> Failure {
         let kind = self.crv.or(self.kty).unwrap_or_default();
         Failure::new(format!("is a JWK of the type {kind}, which does not fit this algorithm"))
     }
 }
 
-fn member(name: &str, value: Option<&str>) -> Result<WipedBytes, Failure> {
-    value.and_then(text::from_base64).ok_or_else(|| Failure::new(format!("is a JWK without \"{name}\" in Base64url")))
+fn decode_member(name: &str, value: Option<&str>) -> Result<WipedBytes, Failure> {
+    value
+        .and_then(text_encoding::from_base64)
+        .ok_or_else(|| Failure::new(format!("is a JWK without \"{name}\" in Base64url")))
 }
 
 /// Some libraries leave out the leading zeros of a number.
-fn widen(number: &[u8], width: usize) -> WipedBytes {
+fn left_pad(number: &[u8], width: usize) -> WipedBytes {
     Zeroizing::new([&vec![0; width.saturating_sub(number.len())][..], number].concat())
 }

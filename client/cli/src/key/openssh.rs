@@ -2,36 +2,39 @@
 
 use super::der;
 use crate::failure::Failure;
-use crate::text::WipedBytes;
+use crate::text_encoding::WipedBytes;
 use claviger_core::algorithm::Algorithm;
 use claviger_core::codec::{Malformed, Reader};
 
 pub const MAGIC: &[u8] = b"openssh-key-v1\0";
-const CONVERT: &str =
+const CONVERT_HINT: &str =
     "convert a copy, import it, and delete it: `cp FILE FILE.copy && ssh-keygen -p -N '' -m PKCS8 -f FILE.copy`";
 
 /// The key in PKCS #8.
-pub fn private_key(bytes: &[u8]) -> Result<WipedBytes, Failure> {
+pub fn to_pkcs8(bytes: &[u8]) -> Result<WipedBytes, Failure> {
     parse(bytes).unwrap_or_else(|_| Err(Failure::new("is a key of OpenSSH, but damaged or cut off")))
 }
 
 fn parse(bytes: &[u8]) -> Result<Result<WipedBytes, Failure>, Malformed> {
     let (mut file, most) = (Reader::new(bytes), bytes.len());
     file.raw(MAGIC.len())?;
-    let (cipher, _kdf, _kdf_options, _count) = (file.text(most)?, file.lp(most)?, file.lp(most)?, file.u32()?);
-    let kind = Reader::new(file.lp(most)?).text(most)?;
+    let (cipher, _kdf, _kdf_options, _count) =
+        (file.text(most)?, file.len_prefixed(most)?, file.len_prefixed(most)?, file.u32()?);
+    let kind = Reader::new(file.len_prefixed(most)?).text(most)?;
     if kind.starts_with("sk-") {
         return Ok(Err(Failure::new("belongs to a security key: the private key never leaves that device")));
     }
     if cipher != "none" {
-        return Ok(Err(Failure::new("is a key of OpenSSH, encrypted with a passphrase").next(CONVERT)));
+        return Ok(Err(Failure::new("is a key of OpenSSH, encrypted with a passphrase").with_next_step(CONVERT_HINT)));
     }
     if kind != "ssh-ed25519" {
-        return Ok(Err(Failure::new(format!("is a key of the type {kind} in the format of OpenSSH")).next(CONVERT)));
+        return Ok(Err(
+            Failure::new(format!("is a key of the type {kind} in the format of OpenSSH")).with_next_step(CONVERT_HINT)
+        ));
     }
-    let mut key = Reader::new(file.lp(most)?);
-    let (_check_numbers, _kind, public) = (key.u64()?, key.lp(most)?, key.lp(most)?);
+    let mut key = Reader::new(file.len_prefixed(most)?);
+    let (_check_numbers, _kind, public) = (key.u64()?, key.len_prefixed(most)?, key.len_prefixed(most)?);
     // The public key follows the seed once more.
-    let seed = Reader::new(key.lp(most)?).raw(32)?;
+    let seed = Reader::new(key.len_prefixed(most)?).raw(32)?;
     Ok(der::private_key_info(Algorithm::EcSignEd25519, seed, public))
 }

@@ -1,10 +1,10 @@
 //! `claviger key public`: the public key, as PEM or as a JSON Web Key; or all that verify, as a key set.
 
-use super::{Named, full};
+use super::{KeyNameArgs, full_key_name};
 use crate::display;
 use crate::failure::Failure;
-use crate::output::Report;
-use crate::settings::Settings;
+use crate::output::CommandReport;
+use crate::settings::CliSettings;
 use clap::{Args, ValueEnum};
 use claviger_client::v1;
 use claviger_core::algorithm::Algorithm;
@@ -21,9 +21,9 @@ Examples:
 /// Which public key.
 #[derive(Args)]
 #[command(disable_version_flag = true)]
-pub struct Public {
+pub struct PublicKeyArgs {
     #[command(flatten)]
-    key: Named,
+    key: KeyNameArgs,
     /// The version [default: the primary one].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
@@ -40,38 +40,42 @@ enum KeyFormat {
     Jwks,
 }
 
-pub async fn run(ask: Public, settings: &Settings) -> Result<Report, Failure> {
-    if ask.format == KeyFormat::Jwks {
-        return key_set(&ask, settings).await;
+pub async fn run(args: PublicKeyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    if args.format == KeyFormat::Jwks {
+        return key_set_report(&args, settings).await;
     }
-    let name = settings.key_name(&ask.key.name)?;
-    let key = settings.client()?.get_public_key(&name.to_string(), ask.version.unwrap_or(0)).await?;
-    let (jwk, algorithm) = (jwk(&name, &key), display::algorithm(key.algorithm));
-    let text = match (ask.format, &jwk) {
+    let name = settings.key_name(&args.key.name)?;
+    let key = settings.client()?.get_public_key(&name.to_string(), args.version.unwrap_or(0)).await?;
+    let (jwk, algorithm) = (to_jwk(&name, &key), display::algorithm_label(key.algorithm));
+    let text = match (args.format, &jwk) {
         (KeyFormat::Pem, _) => key.pem.trim_end().to_owned(),
         (KeyFormat::Jwk | KeyFormat::Jwks, Some(jwk)) => jwk.to_string(),
         (KeyFormat::Jwk | KeyFormat::Jwks, None) => {
-            return Err(Failure::new(format!("claviger writes no JWK for {algorithm}")).next("use --format pem"));
+            return Err(
+                Failure::new(format!("claviger writes no JWK for {algorithm}")).with_next_step("use --format pem")
+            );
         }
     };
-    Ok(Report::new(
+    Ok(CommandReport::new(
         json!({ "pem": key.pem, "jwk": jwk, "algorithm": algorithm, "version": key.version, "revision": key.revision }),
         text,
     ))
 }
 
-fn jwk(name: &KeyName, key: &v1::GetPublicKeyResponse) -> Option<Value> {
+fn to_jwk(name: &KeyName, key: &v1::GetPublicKeyResponse) -> Option<Value> {
     let (algorithm, der) = (Algorithm::from_number(key.algorithm)?, pem::parse(&key.pem).ok()?);
-    serde_json::from_str(&jose::jwk(name, key.version, algorithm, der.contents())?).ok()
+    serde_json::from_str(&jose::to_jwk(name, key.version, algorithm, der.contents())?).ok()
 }
 
-async fn key_set(ask: &Public, settings: &Settings) -> Result<Report, Failure> {
-    if ask.version.is_some() {
-        return Err(
-            Failure::new("a key set holds all versions that verify").next("leave out --version, or use --format jwk")
-        );
+async fn key_set_report(args: &PublicKeyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    if args.version.is_some() {
+        return Err(Failure::new("a key set holds all versions that verify")
+            .with_next_step("leave out --version, or use --format jwk"));
     }
-    let set = settings.client()?.get_public_key_set(&full(&ask.key, settings)?).await?;
+    let set = settings.client()?.get_public_key_set(&full_key_name(&args.key, settings)?).await?;
     let jwks: Value = serde_json::from_str(&set.jwks).map_err(|_| Failure::new("the node's key set is not JSON"))?;
-    Ok(Report::new(json!({ "jwks": jwks, "primary_version": set.primary_version, "revision": set.revision }), set.jwks))
+    Ok(CommandReport::new(
+        json!({ "jwks": jwks, "primary_version": set.primary_version, "revision": set.revision }),
+        set.jwks,
+    ))
 }

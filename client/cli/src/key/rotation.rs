@@ -1,11 +1,11 @@
 //! `claviger key rotate` and `key prepare`, and what each means for the users of the key.
 
-use super::{Named, fills_up, full, shown};
+use super::{KeyNameArgs, full_key_name, key_report, version_limit_warning};
 use crate::clock;
-use crate::display::{primary_version, unix_ms};
+use crate::display::{primary_version, to_unix_ms};
 use crate::failure::Failure;
-use crate::output::{Report, warn};
-use crate::settings::Settings;
+use crate::output::{CommandReport, warn};
+use crate::settings::CliSettings;
 use claviger_client::v1;
 use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::time::UnixMs;
@@ -28,18 +28,21 @@ Examples:
 /// Verifiers commonly keep a key set for up to this long, in milliseconds.
 const KEY_SET_CACHED_MS: u64 = 3_600_000;
 
-pub async fn rotate(ask: &Named, settings: &Settings) -> Result<Report, Failure> {
-    let answer = settings.patient_client()?.rotate_key(&full(ask, settings)?).await?;
+pub async fn rotate(args: &KeyNameArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let answer = settings.client_for_slow_calls()?.rotate_key(&full_key_name(args, settings)?).await?;
     if let Some(key) = &answer.key {
-        [fills_up(key), signing_warning(key, clock::now())].into_iter().flatten().for_each(|line| warn(&line));
+        [version_limit_warning(key), signing_warning(key, clock::now())]
+            .into_iter()
+            .flatten()
+            .for_each(|line| warn(&line));
     }
-    shown(answer.key, answer.revision)
+    key_report(answer.key, answer.revision)
 }
 
-pub async fn prepare(ask: &Named, settings: &Settings) -> Result<Report, Failure> {
-    let answer = settings.patient_client()?.prepare_key_version(&full(ask, settings)?).await?;
+pub async fn prepare(args: &KeyNameArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let answer = settings.client_for_slow_calls()?.prepare_key_version(&full_key_name(args, settings)?).await?;
     let next = answer.key.as_ref().and_then(|key| key.versions.last()).map_or(0, |newest| newest.number);
-    let mut report = shown(answer.key, answer.revision)?;
+    let mut report = key_report(answer.key, answer.revision)?;
     report.json["next_version"] = next.into();
     report.text +=
         &format!("\nversion {next} signs after the next rotation: give its public key to all verifiers before that");
@@ -48,7 +51,7 @@ pub async fn prepare(ask: &Named, settings: &Settings) -> Result<Report, Failure
 
 /// For a signing key that was just rotated: a warning if its primary version has not changed, or if verifiers may not know it.
 fn signing_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
-    Algorithm::from_number(key.algorithm)?.check(Purpose::Sign).ok()?;
+    Algorithm::from_number(key.algorithm)?.check_purpose(Purpose::Sign).ok()?;
     let (primary, newest) = (primary_version(key)?, key.versions.last()?.number);
     if newest > primary.number.saturating_add(1) {
         return Some(format!(
@@ -57,7 +60,7 @@ fn signing_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
             primary.number
         ));
     }
-    (now.since_ms(unix_ms(primary.create_time.as_ref())) < KEY_SET_CACHED_MS).then(|| {
+    (now.since_ms(to_unix_ms(primary.create_time.as_ref())) < KEY_SET_CACHED_MS).then(|| {
         format!(
             "version {} signs from now on, and is less than an hour old. Until all verifiers know it, sign with an older one: \
              `claviger sign --version N`",

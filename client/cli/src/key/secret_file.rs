@@ -2,7 +2,7 @@
 
 use super::jwk::Jwk;
 use crate::failure::Failure;
-use crate::text;
+use crate::text_encoding;
 use clap::ValueEnum;
 use claviger_core::algorithm::Algorithm;
 use claviger_core::crypto::key_encoding;
@@ -20,23 +20,31 @@ pub enum SecretFormat {
 }
 
 /// The error completes a sentence whose subject is the file.
-pub fn parse(content: &[u8], algorithm: Algorithm, format: Option<SecretFormat>) -> Result<SecretBytes, Failure> {
-    let (letters, wrong) = (text::recognize(content), |what: &str| Failure::new(format!("is not in {what}")));
-    let ascii = text::ascii(content);
+pub fn parse_secret_key(
+    content: &[u8],
+    algorithm: Algorithm,
+    format: Option<SecretFormat>,
+) -> Result<SecretBytes, Failure> {
+    let (letters, wrong) =
+        (text_encoding::to_text_if_ascii(content), |what: &str| Failure::new(format!("is not in {what}")));
+    let ascii = text_encoding::keep_ascii(content);
     let (bytes, how) = match (format, Jwk::parse(&ascii)) {
-        (Some(SecretFormat::Hex), _) => {
-            (letters.and_then(|text| text::from_hex(&text)).ok_or_else(|| wrong("hexadecimal"))?, " in hexadecimal")
-        }
+        (Some(SecretFormat::Hex), _) => (
+            letters.and_then(|text| text_encoding::from_hex(&text)).ok_or_else(|| wrong("hexadecimal"))?,
+            " in hexadecimal",
+        ),
         (Some(SecretFormat::Base64), _) => {
-            (letters.and_then(|text| text::from_base64(&text)).ok_or_else(|| wrong("Base64"))?, " in Base64")
+            (letters.and_then(|text| text_encoding::from_base64(&text)).ok_or_else(|| wrong("Base64"))?, " in Base64")
         }
         (None, Ok(jwk)) => (jwk.secret_key()?, " in a JWK"),
         (None, Err(not_one_jwk)) if letters.is_some() && ascii.contains("\"kty\"") => return Err(not_one_jwk),
         (None, _) if ascii.contains("-----BEGIN ") => {
-            return Err(Failure::new("is in PEM, which does not hold AES or HMAC keys").next("check --algorithm"));
+            return Err(
+                Failure::new("is in PEM, which does not hold AES or HMAC keys").with_next_step("check --algorithm")
+            );
         }
         (None, _) if letters.is_some() => {
-            return Err(Failure::new("holds text, and its letters may not be the key").next(
+            return Err(Failure::new("holds text, and its letters may not be the key").with_next_step(
                 "say how to read it: --format hex or --format base64; or --format raw, if the text itself is the key, with its line end",
             ));
         }
@@ -44,9 +52,9 @@ pub fn parse(content: &[u8], algorithm: Algorithm, format: Option<SecretFormat>)
             (Zeroizing::new(content.to_vec()), if content.ends_with(b"\n") { " with its line end" } else { "" })
         }
     };
-    let key = SecretBytes::take(bytes.to_vec());
+    let key = SecretBytes::from_vec(bytes.to_vec());
     key_encoding::decode(algorithm, &key)
-        .map_err(|why| Failure::new(format!("holds {} bytes{how}, but {why}", bytes.len())))?;
+        .map_err(|reason| Failure::new(format!("holds {} bytes{how}, but {reason}", bytes.len())))?;
     Ok(key)
 }
 
@@ -56,7 +64,7 @@ mod tests {
     use data_encoding::{BASE64, BASE64URL_NOPAD};
 
     fn read_bytes(bytes: &[u8], format: Option<SecretFormat>) -> Option<Vec<u8>> {
-        parse(bytes, Algorithm::HmacSha256, format).ok().map(SecretBytes::expose_owned)
+        parse_secret_key(bytes, Algorithm::HmacSha256, format).ok().map(SecretBytes::expose_owned)
     }
 
     #[test]
@@ -69,7 +77,7 @@ mod tests {
             (BASE64URL_NOPAD.encode(&key), SecretFormat::Base64),
         ];
         for (text, format) in texts {
-            for saved in text::saved_forms(&text) {
+            for saved in text_encoding::editor_encodings(&text) {
                 assert_eq!(read_bytes(&saved, None), None);
                 assert_eq!(read_bytes(&saved, Some(format)), Some(key.clone()));
                 assert_eq!(read_bytes(&saved, Some(SecretFormat::Raw)), (saved.len() <= 128).then_some(saved));
@@ -81,9 +89,12 @@ mod tests {
     }
 
     #[test]
-    fn names_the_length_that_was_read() {
-        let told = |bytes: &[u8], format| parse(bytes, Algorithm::Aes256Gcm, format).err().unwrap().message;
-        assert!(told(&[b'a'; 32], Some(SecretFormat::Hex)).starts_with("holds 16 bytes in hexadecimal, but"));
-        assert!(told(&[&[200; 32][..], b"\n"].concat(), None).starts_with("holds 33 bytes with its line end, but"));
+    fn wrong_length_error_names_the_length_that_was_read() {
+        let error_message =
+            |bytes: &[u8], format| parse_secret_key(bytes, Algorithm::Aes256Gcm, format).err().unwrap().message;
+        assert!(error_message(&[b'a'; 32], Some(SecretFormat::Hex)).starts_with("holds 16 bytes in hexadecimal, but"));
+        assert!(
+            error_message(&[&[200; 32][..], b"\n"].concat(), None).starts_with("holds 33 bytes with its line end, but")
+        );
     }
 }

@@ -1,12 +1,12 @@
 //! `claviger key import` and `key export`.
 
-use super::files::{read_private_key, read_recipient};
+use super::key_file::{read_private_key, read_recipient_key};
 use super::secret_file::SecretFormat;
-use super::{Named, algorithms, full, pair, shown, unique};
+use super::{KeyNameArgs, algorithm_parser, collect_unique_labels, full_key_name, key_report, parse_pair};
 use crate::failure::Failure;
-use crate::files::{self, Readers};
-use crate::output::{Report, warn};
-use crate::settings::Settings;
+use crate::files::{self, ReadableBy};
+use crate::output::{CommandReport, warn};
+use crate::settings::CliSettings;
 use crate::{display, random};
 use clap::Args;
 use claviger_client::{Client, v1};
@@ -33,14 +33,14 @@ Examples:
 
 /// What to import.
 #[derive(Args)]
-pub struct Import {
+pub struct KeyImportArgs {
     #[command(flatten)]
-    key: Named,
+    key: KeyNameArgs,
     /// The file with the key.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// What the key does, and how.
-    #[arg(long, short, value_name = "ALGORITHM", ignore_case = true, value_parser = algorithms())]
+    #[arg(long, short, value_name = "ALGORITHM", ignore_case = true, value_parser = algorithm_parser())]
     algorithm: Algorithm,
     /// A key of the same tenant, with the algorithm rsa_oaep_4096_sha256_aes_256.
     #[arg(long, value_name = "KEY")]
@@ -55,16 +55,16 @@ pub struct Import {
     #[arg(long, value_name = "VERSION_ID")]
     version_id: Option<String>,
     /// A label; may be repeated, 32 at most.
-    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_pair)]
     labels: Vec<(String, String)>,
 }
 
 /// What to export.
 #[derive(Args)]
 #[command(disable_version_flag = true)]
-pub struct Export {
+pub struct KeyExportArgs {
     #[command(flatten)]
-    key: Named,
+    key: KeyNameArgs,
     /// The version.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: u32,
@@ -79,58 +79,58 @@ pub struct Export {
     force: bool,
 }
 
-pub async fn import(ask: Import, settings: &Settings) -> Result<Report, Failure> {
-    let (client, wrapping_key) = (settings.client()?, settings.key_name(&ask.wrapping_key)?.to_string());
-    let version_id = hex::decode(ask.version_id.unwrap_or_default())
+pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (client, wrapping_key) = (settings.client()?, settings.key_name(&args.wrapping_key)?.to_string());
+    let version_id = hex::decode(args.version_id.unwrap_or_default())
         .map_err(|_| Failure::new("--version-id must be the hexadecimal digits that `claviger key export` printed"))?;
-    let wrapped_key = match ask.wrapped {
-        true => files::read(&ask.file, VALUE_BYTES_MAX)?.to_vec(),
-        false => wrap(&client, &wrapping_key, &read_private_key(&ask.file, ask.algorithm, ask.format)?).await?,
+    let wrapped_key = match args.wrapped {
+        true => files::read(&args.file, VALUE_BYTES_MAX)?.to_vec(),
+        false => wrap_key(&client, &wrapping_key, &read_private_key(&args.file, args.algorithm, args.format)?).await?,
     };
-    if ask.wrapped && version_id.is_empty() && ask.algorithm == Algorithm::Aes256Gcm {
+    if args.wrapped && version_id.is_empty() && args.algorithm == Algorithm::Aes256Gcm {
         warn("without --version-id this key decrypts nothing that another cluster has encrypted with it");
     }
     let request = v1::ImportKeyRequest {
-        name: full(&ask.key, settings)?,
-        algorithm: ask.algorithm as i32,
-        labels: unique(ask.labels)?,
+        name: full_key_name(&args.key, settings)?,
+        algorithm: args.algorithm as i32,
+        labels: collect_unique_labels(args.labels)?,
         wrapping_key,
         wrapped_key: wrapped_key.into(),
         version_id: version_id.into(),
         ..Default::default()
     };
     let answer = client.import_key(request).await?;
-    shown(answer.key, answer.revision)
+    key_report(answer.key, answer.revision)
 }
 
 /// Wraps only for a wrapping key: with another RSA key, its users could unwrap the result.
-async fn wrap(client: &Client, wrapping_key: &str, key: &SecretBytes) -> Result<Vec<u8>, Failure> {
+async fn wrap_key(client: &Client, wrapping_key: &str, key: &SecretBytes) -> Result<Vec<u8>, Failure> {
     let unfit = || {
         Failure::new(format!("{wrapping_key} is not a wrapping key"))
-            .next("create one: `claviger key create NAME --algorithm rsa_oaep_4096_sha256_aes_256`")
+            .with_next_step("create one: `claviger key create NAME --algorithm rsa_oaep_4096_sha256_aes_256`")
     };
-    super::algorithm_of(client, wrapping_key).await?.check(Purpose::Unwrap).map_err(|_| unfit())?;
+    super::fetch_algorithm(client, wrapping_key).await?.check_purpose(Purpose::Unwrap).map_err(|_| unfit())?;
     let public = pem::parse(client.get_public_key(wrapping_key, 0).await?.pem).map_err(|_| unfit())?;
     let recipient = WrapRecipient::parse(public.contents()).map_err(|_| unfit())?;
-    recipient.wrap(key, random::fresh()).map_err(|why| Failure::new(why.to_string()))
+    recipient.wrap(key, random::fresh_bytes()).map_err(|error| Failure::new(error.to_string()))
 }
 
-pub async fn export(ask: Export, settings: &Settings) -> Result<Report, Failure> {
-    let (name, der) = (full(&ask.key, settings)?, read_recipient(&ask.to)?);
+pub async fn export(args: KeyExportArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (name, der) = (full_key_name(&args.key, settings)?, read_recipient_key(&args.to)?);
     // Check the output file before the call, because the call consumes the approvals.
-    files::refuse_existing(&[&ask.out], ask.force)?;
-    drop(files::Part::create(&ask.out, Readers::Owner)?);
+    files::refuse_existing(&[&args.out], args.force)?;
+    drop(files::TempFile::create(&args.out, ReadableBy::Owner)?);
     let public_key = pem::encode(&pem::Pem::new("PUBLIC KEY", der)).replace('\r', "");
-    let answer = settings.client()?.export_key_version(&name, ask.version, &public_key).await?;
-    files::replace(&ask.out, &answer.wrapped_key, Readers::Owner)?;
+    let answer = settings.client()?.export_key_version(&name, args.version, &public_key).await?;
+    files::write_atomically(&args.out, &answer.wrapped_key, ReadableBy::Owner)?;
     let (file, algorithm, id) =
-        (ask.out.display(), display::algorithm(answer.algorithm), hex::encode(&answer.version_id));
+        (args.out.display(), display::algorithm_label(answer.algorithm), hex::encode(&answer.version_id));
     let text = format!(
         "{file} holds version {} of {name}. Keep this command with it, for another cluster:\n\
          claviger key import {name} {file} --wrapped --algorithm {algorithm} --version-id {id} --wrapping-key KEY",
-        ask.version
+        args.version
     );
-    Ok(Report::new(
+    Ok(CommandReport::new(
         json!({ "file": file.to_string(), "algorithm": algorithm, "version_id": id, "revision": answer.revision }),
         text,
     ))

@@ -1,12 +1,12 @@
 //! The versions of a key: shows them, and changes their states.
 
-use super::{Named, full, shown};
+use super::{KeyNameArgs, full_key_name, key_report};
 use crate::confirm::confirm_at_terminal;
-use crate::display::{last_use, time, version_state};
+use crate::display::{format_timestamp, last_use_date, version_state_label};
 use crate::failure::Failure;
-use crate::output::{Report, table};
+use crate::output::{CommandReport, format_table};
 use crate::period;
-use crate::settings::Settings;
+use crate::settings::CliSettings;
 use clap::{ArgGroup, Args};
 use claviger_client::v1;
 
@@ -27,9 +27,9 @@ Examples:
 /// A key, or one of its versions.
 #[derive(Args)]
 #[command(disable_version_flag = true)]
-pub struct Switch {
+pub struct KeyOrVersionArgs {
     #[command(flatten)]
-    key: Named,
+    key: KeyNameArgs,
     /// Only this version.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
@@ -38,9 +38,9 @@ pub struct Switch {
 /// One version, or all.
 #[derive(Args)]
 #[command(disable_version_flag = true, group(ArgGroup::new("which").required(true)))]
-pub struct Chosen {
+pub struct VersionSelectionArgs {
     #[command(flatten)]
-    key: Named,
+    key: KeyNameArgs,
     /// This version.
     #[arg(long, group = "which", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
@@ -51,41 +51,48 @@ pub struct Chosen {
 
 /// What to destroy.
 #[derive(Args)]
-pub struct Destroy {
+pub struct KeyDestroyArgs {
     #[command(flatten)]
-    chosen: Chosen,
+    chosen: VersionSelectionArgs,
     /// Do not ask. Scripts are never asked.
     #[arg(long)]
     yes: bool,
 }
 
-pub async fn enable(ask: Switch, settings: &Settings) -> Result<Report, Failure> {
-    let (client, name) = (settings.client()?, full(&ask.key, settings)?);
-    match ask.version {
-        Some(version) => {
-            client.enable_key_version(&name, version).await.map(|done| changed(done.key, done.revision))?
-        }
-        None => client.enable_key(&name).await.map(|done| shown(done.key, done.revision))?,
+pub async fn enable(args: KeyOrVersionArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (client, name) = (settings.client()?, full_key_name(&args.key, settings)?);
+    match args.version {
+        Some(version) => client
+            .enable_key_version(&name, version)
+            .await
+            .map(|response| version_change_report(response.key, response.revision))?,
+        None => client.enable_key(&name).await.map(|response| key_report(response.key, response.revision))?,
     }
 }
 
-pub async fn disable(ask: Switch, settings: &Settings) -> Result<Report, Failure> {
-    let (client, name) = (settings.client()?, full(&ask.key, settings)?);
-    match ask.version {
-        Some(version) => {
-            client.disable_key_version(&name, version).await.map(|done| changed(done.key, done.revision))?
-        }
-        None => client.disable_key(&name).await.map(|done| shown(done.key, done.revision))?,
+pub async fn disable(args: KeyOrVersionArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (client, name) = (settings.client()?, full_key_name(&args.key, settings)?);
+    match args.version {
+        Some(version) => client
+            .disable_key_version(&name, version)
+            .await
+            .map(|response| version_change_report(response.key, response.revision))?,
+        None => client.disable_key(&name).await.map(|response| key_report(response.key, response.revision))?,
     }
 }
 
-pub async fn destroy(Destroy { chosen, yes }: Destroy, settings: &Settings) -> Result<Report, Failure> {
-    let (client, name) = (settings.client()?, full(&chosen.key, settings)?);
+pub async fn destroy(
+    KeyDestroyArgs { chosen, yes }: KeyDestroyArgs,
+    settings: &CliSettings,
+) -> Result<CommandReport, Failure> {
+    let (client, name) = (settings.client()?, full_key_name(&chosen.key, settings)?);
     let before = client.get_key(&name).await?.key.unwrap_or_default();
-    let meant = before.versions.iter().filter(|version| chosen.all || chosen.version == Some(version.number));
+    let selected = before.versions.iter().filter(|version| chosen.all || chosen.version == Some(version.number));
     let what = chosen.version.map_or_else(|| format!("The key {name}"), |number| format!("Version {number} of {name}"));
-    let used =
-        meant.filter_map(last_use).max().map_or("has no recorded use".into(), |day| format!("was last used on {day}"));
+    let used = selected
+        .filter_map(last_use_date)
+        .max()
+        .map_or("has no recorded use".into(), |day| format!("was last used on {day}"));
     if !yes {
         confirm_at_terminal(&format!("{what} {used}. It stops working now."), "schedule its destruction")?;
     }
@@ -95,43 +102,46 @@ pub async fn destroy(Destroy { chosen, yes }: Destroy, settings: &Settings) -> R
         all_versions: chosen.all,
         ..Default::default()
     };
-    let done = client.destroy_key_version(request).await?;
-    let mut report = changed(done.key, done.revision)?;
+    let response = client.destroy_key_version(request).await?;
+    let mut report = version_change_report(response.key, response.revision)?;
     report.text += &format!("\n\n{what} {used}. `claviger key restore` brings it back until the time above.");
     Ok(report)
 }
 
-pub async fn restore(ask: Chosen, settings: &Settings) -> Result<Report, Failure> {
-    let (name, version) = (full(&ask.key, settings)?, ask.version.unwrap_or(0));
-    let request = v1::RestoreKeyVersionRequest { name, version, all_versions: ask.all, ..Default::default() };
-    let done = settings.client()?.restore_key_version(request).await?;
-    let mut report = changed(done.key, done.revision)?;
+pub async fn restore(args: VersionSelectionArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (name, version) = (full_key_name(&args.key, settings)?, args.version.unwrap_or(0));
+    let request = v1::RestoreKeyVersionRequest { name, version, all_versions: args.all, ..Default::default() };
+    let response = settings.client()?.restore_key_version(request).await?;
+    let mut report = version_change_report(response.key, response.revision)?;
     report.text +=
-        &format!("\n\nRestored versions are disabled. To use one: `claviger key enable {} --version N`", ask.key.name);
+        &format!("\n\nRestored versions are disabled. To use one: `claviger key enable {} --version N`", args.key.name);
     Ok(report)
 }
 
 /// A key with its policy and its versions, from `GetKey`.
-pub fn detailed(key: Option<v1::Key>, revision: u64) -> Result<Report, Failure> {
-    let (mut report, key) = (shown(key.clone(), revision)?, key.unwrap_or_default());
+pub fn detailed_key_report(key: Option<v1::Key>, revision: u64) -> Result<CommandReport, Failure> {
+    let (mut report, key) = (key_report(key.clone(), revision)?, key.unwrap_or_default());
     report.json["next_version"] = next_version(&key).into();
     let Some(wait) = key.destroy_scheduled_duration else { return Ok(report) };
-    let every = |every| format!("every {}, next at {}", period::text(every), time(key.next_rotation_time.as_ref()));
+    let every = |every| {
+        format!("every {}, next at {}", period::to_text(every), format_timestamp(key.next_rotation_time.as_ref()))
+    };
     report.text += &format!(
         "\n\nrotation     {}\ndestruction  {}waits {}\nexport       {}\n\n{}",
         key.rotation_period.map_or("by hand".into(), every),
         if key.deletion_protected { "protected; " } else { "" },
-        period::text(wait),
+        period::to_text(wait),
         if key.exportable { "allowed" } else { "never" },
-        version_table(&key, &HEAD)
+        version_table(&key, &VERSION_COLUMNS)
     );
     Ok(report)
 }
 
 /// Leaves out the column `last use`: the response to a change does not contain it.
-fn changed(key: Option<v1::Key>, revision: u64) -> Result<Report, Failure> {
-    let text = key.as_ref().map(|key| version_table(key, &HEAD[..HEAD.len() - 1])).unwrap_or_default();
-    Ok(Report { text, ..shown(key, revision)? })
+fn version_change_report(key: Option<v1::Key>, revision: u64) -> Result<CommandReport, Failure> {
+    let text =
+        key.as_ref().map(|key| version_table(key, &VERSION_COLUMNS[..VERSION_COLUMNS.len() - 1])).unwrap_or_default();
+    Ok(CommandReport { text, ..key_report(key, revision)? })
 }
 
 /// The version that `key prepare` has added to a signing key: it signs after the next rotation.
@@ -139,19 +149,19 @@ fn next_version(key: &v1::Key) -> Option<u32> {
     key.versions.last().map(|newest| newest.number).filter(|number| *number > key.primary_version)
 }
 
-const HEAD: [&str; 6] = ["version", "state", "origin", "created", "destruction", "last use"];
+const VERSION_COLUMNS: [&str; 6] = ["version", "state", "origin", "created", "destruction", "last use"];
 
 fn version_table(key: &v1::Key, head: &[&str]) -> String {
     let row = |version: &v1::KeyVersion| {
         let cells = [
             format!("{}{}", version.number, if next_version(key) == Some(version.number) { " (next)" } else { "" }),
-            version_state(version).into(),
+            version_state_label(version).into(),
             if version.imported { "imported" } else { "generated" }.into(),
-            time(version.create_time.as_ref()),
-            version.destroy_time.map_or("-".into(), |at| time(Some(&at))),
-            last_use(version).unwrap_or("none recorded".into()),
+            format_timestamp(version.create_time.as_ref()),
+            version.destroy_time.map_or("-".into(), |at| format_timestamp(Some(&at))),
+            last_use_date(version).unwrap_or("none recorded".into()),
         ];
         cells[..head.len()].to_vec()
     };
-    table(head, &key.versions.iter().map(row).collect::<Vec<_>>())
+    format_table(head, &key.versions.iter().map(row).collect::<Vec<_>>())
 }

@@ -1,14 +1,18 @@
 //! Checks before a node is retired: whether it is the right one, and what the cluster has left without it.
 
 use crate::confirm::confirm;
-use crate::display::seal_state;
+use crate::display::seal_state_label;
 use crate::failure::Failure;
 use claviger_client::v1::{GetClusterStatusResponse, MemberRole, NodeStatus, SealState};
 
 /// Asks for confirmation before a node that answers is retired for ever: its number may be a typo.
-pub(super) fn confirm_node(status: &GetClusterStatusResponse, node: u64, replaced: bool) -> Result<(), Failure> {
-    let Some(mut warning) = answers(status, node) else { return Ok(()) };
-    if !replaced && let Some(left) = voters_left(status, node) {
+pub(super) fn confirm_if_node_answers(
+    status: &GetClusterStatusResponse,
+    node: u64,
+    replaced: bool,
+) -> Result<(), Failure> {
+    let Some(mut warning) = describe_answering_node(status, node) else { return Ok(()) };
+    if !replaced && let Some(left) = remaining_voters_warning(status, node) {
         let end = if warning.ends_with('?') { "" } else { "." };
         warning = format!("{warning}{end} {left}");
     }
@@ -16,7 +20,7 @@ pub(super) fn confirm_node(status: &GetClusterStatusResponse, node: u64, replace
 }
 
 /// Says that the node answers, and which others do not. None if the node does not answer or has lost its data.
-fn answers(status: &GetClusterStatusResponse, node: u64) -> Option<String> {
+fn describe_answering_node(status: &GetClusterStatusResponse, node: u64) -> Option<String> {
     let one = status.nodes.iter().find(|one| one.node == node && has_its_data(one))?;
     let lost = status.nodes.iter().filter(|one| one.wanted() != MemberRole::Retired && !has_its_data(one));
     let lost: Vec<u64> = lost.map(|one| one.node).collect();
@@ -28,7 +32,7 @@ fn answers(status: &GetClusterStatusResponse, node: u64) -> Option<String> {
             format!("; nodes {} and {last} do not: did you mean one of them?", others.join(", "))
         }
     };
-    Some(format!("node {node} is {} and answers{meant}", seal_state(one.state)))
+    Some(format!("node {node} is {} and answers{meant}", seal_state_label(one.state)))
 }
 
 /// A member with an empty disk answers, but its data is lost.
@@ -37,7 +41,7 @@ fn has_its_data(node: &NodeStatus) -> bool {
 }
 
 /// Warns if the cluster would stop after the loss of one more node, once this node has stopped voting.
-pub(super) fn voters_left(status: &GetClusterStatusResponse, node: u64) -> Option<String> {
+pub(super) fn remaining_voters_warning(status: &GetClusterStatusResponse, node: u64) -> Option<String> {
     let voters = status.nodes.iter().filter(|one| one.node != node && one.wanted() == MemberRole::Voter);
     let voters: Vec<u64> = voters.map(|one| one.node).collect();
     match voters[..] {
@@ -50,7 +54,7 @@ pub(super) fn voters_left(status: &GetClusterStatusResponse, node: u64) -> Optio
 }
 
 /// A warning if there are fewer than three voters, or an even number of them.
-pub(super) fn few_voters(voters: usize) -> Option<String> {
+pub(super) fn voter_count_warning(voters: usize) -> Option<String> {
     match voters {
         1 => Some("One node votes: if its disk fails, the cluster stops and keys may be lost".into()),
         2 => Some("Two nodes vote: if one of them fails, the cluster stops".into()),
@@ -62,19 +66,19 @@ pub(super) fn few_voters(voters: usize) -> Option<String> {
 }
 
 /// Refuses to retire the only open node: the others could serve no calls until custodians open them.
-pub(super) fn is_not_the_last_open(status: &GetClusterStatusResponse, node: u64) -> Result<(), Failure> {
+pub(super) fn check_not_last_open_node(status: &GetClusterStatusResponse, node: u64) -> Result<(), Failure> {
     let open = |one: &&NodeStatus| one.reachable && one.state() == SealState::Open;
     let left = |one: &&NodeStatus| one.node != node && one.wanted() != MemberRole::Retired;
     let nodes = || status.nodes.iter().filter(open);
     if nodes().any(|one| one.node == node) && !nodes().any(|one| left(&one)) {
         return Err(Failure::new(format!("node {node} is the only open node: without it the cluster serves no calls"))
-            .next("open another one first: `claviger operator unseal`"));
+            .with_next_step("open another one first: `claviger operator unseal`"));
     }
     Ok(())
 }
 
 /// The result of a retirement, with the members that have not confirmed it.
-pub(super) fn retired(node: u64, unconfirmed: &[u64]) -> String {
+pub(super) fn retirement_text(node: u64, unconfirmed: &[u64]) -> String {
     if unconfirmed.is_empty() {
         return format!("node {node} is retired; every node has confirmed it");
     }
@@ -91,50 +95,56 @@ mod tests {
         NodeStatus { node, votes: true, seated: true, reachable: true, state, wanted, ..Default::default() }
     }
 
-    fn lost(number: u64) -> NodeStatus {
+    fn unreachable_node(number: u64) -> NodeStatus {
         NodeStatus { reachable: false, ..node(number, SealState::Unspecified) }
     }
 
-    fn of(nodes: Vec<NodeStatus>) -> GetClusterStatusResponse {
+    fn cluster_status(nodes: Vec<NodeStatus>) -> GetClusterStatusResponse {
         GetClusterStatusResponse { nodes, ..Default::default() }
     }
 
     #[test]
-    fn a_node_that_answers_is_named_with_those_that_do_not() {
+    fn warning_for_an_answering_node_names_the_lost_nodes() {
         let (one, two) = (node(1, SealState::Open), node(2, SealState::Sealed));
-        let told = |nodes: &[&NodeStatus], number| answers(&of(nodes.iter().copied().cloned().collect()), number);
-        assert_eq!(told(&[&one, &two], 2).unwrap(), "node 2 is sealed and answers");
-        let one_lost = told(&[&one, &two, &lost(3)], 1).unwrap();
+        let describe = |nodes: &[&NodeStatus], number| {
+            describe_answering_node(&cluster_status(nodes.iter().copied().cloned().collect()), number)
+        };
+        assert_eq!(describe(&[&one, &two], 2).unwrap(), "node 2 is sealed and answers");
+        let one_lost = describe(&[&one, &two, &unreachable_node(3)], 1).unwrap();
         assert_eq!(one_lost, "node 1 is open and answers; node 3 does not: did you mean 3?");
         let wiped = node(5, SealState::Uninitialized);
-        let some_lost = told(&[&one, &two, &lost(3), &lost(4), &wiped], 1).unwrap();
+        let some_lost = describe(&[&one, &two, &unreachable_node(3), &unreachable_node(4), &wiped], 1).unwrap();
         assert!(some_lost.ends_with("; nodes 3, 4 and 5 do not: did you mean one of them?"), "{some_lost}");
-        let retired = NodeStatus { wanted: MemberRole::Retired.into(), ..lost(3) };
-        assert_eq!(told(&[&one, &retired], 1).unwrap(), "node 1 is open and answers");
-        assert_eq!((told(&[&one, &lost(3)], 3), told(&[&one, &wiped], 5)), (None, None), "these are lost");
+        let retired = NodeStatus { wanted: MemberRole::Retired.into(), ..unreachable_node(3) };
+        assert_eq!(describe(&[&one, &retired], 1).unwrap(), "node 1 is open and answers");
+        assert_eq!(
+            (describe(&[&one, &unreachable_node(3)], 3), describe(&[&one, &wiped], 5)),
+            (None, None),
+            "these are lost"
+        );
     }
 
     #[test]
-    fn the_step_to_one_voter_says_that_one_disk_is_left() {
-        let all = |count: u64| of((1..=count).map(|number| node(number, SealState::Open)).collect());
-        let left = voters_left(&all(2), 2).unwrap();
+    fn removal_warns_if_one_or_two_voters_remain() {
+        let all = |count: u64| cluster_status((1..=count).map(|number| node(number, SealState::Open)).collect());
+        let left = remaining_voters_warning(&all(2), 2).unwrap();
         assert!(left.contains("one voting disk is left, that of node 1"), "{left}");
-        assert!(voters_left(&all(3), 2).unwrap().contains("two nodes vote"));
-        assert_eq!(voters_left(&all(4), 2), None);
+        assert!(remaining_voters_warning(&all(3), 2).unwrap().contains("two nodes vote"));
+        assert_eq!(remaining_voters_warning(&all(4), 2), None);
     }
 
     #[test]
-    fn refuses_to_take_the_only_open_node_out() {
-        let status = |second| of(vec![node(1, SealState::Open), node(2, second)]);
+    fn refuses_to_remove_the_only_open_node() {
+        let status = |second| cluster_status(vec![node(1, SealState::Open), node(2, second)]);
         let one = status(SealState::Sealed);
-        assert!(is_not_the_last_open(&one, 1).is_err_and(|why| why.message.contains("only open node")));
-        assert!(is_not_the_last_open(&one, 2).is_ok());
-        assert!(is_not_the_last_open(&status(SealState::Open), 1).is_ok());
+        assert!(check_not_last_open_node(&one, 1).is_err_and(|error| error.message.contains("only open node")));
+        assert!(check_not_last_open_node(&one, 2).is_ok());
+        assert!(check_not_last_open_node(&status(SealState::Open), 1).is_ok());
     }
 
     #[test]
-    fn a_retirement_names_who_has_not_confirmed() {
-        assert_eq!(retired(3, &[]), "node 3 is retired; every node has confirmed it");
-        assert!(retired(3, &[2, 5]).contains("not confirmed by 2, 5"));
+    fn retirement_text_names_unconfirmed_nodes() {
+        assert_eq!(retirement_text(3, &[]), "node 3 is retired; every node has confirmed it");
+        assert!(retirement_text(3, &[2, 5]).contains("not confirmed by 2, 5"));
     }
 }

@@ -1,7 +1,7 @@
 //! What the report keeps of the audit records of its period. It reads them once, oldest first.
 
-use crate::audit::search::RIGHTS;
-use crate::display::{is_refusal, unix_ms};
+use crate::audit::search::RIGHTS_OPERATIONS;
+use crate::display::{is_refusal, to_unix_ms};
 use claviger_client::v1;
 use claviger_core::policy::Operation;
 use claviger_core::time::UnixMs;
@@ -16,7 +16,7 @@ pub const SECURITY_KEY_CHANGES: [Operation; 4] = [
 ];
 
 #[derive(Default)]
-pub struct Activity {
+pub struct AuditActivity {
     /// Identities that made a call which succeeded, or whose rights were set.
     pub active: BTreeSet<String>,
     /// The changes of rights that succeeded. A call that changes several has a record for each.
@@ -26,11 +26,11 @@ pub struct Activity {
     pub last_snapshot: Option<v1::AuditPage>,
 }
 
-impl Activity {
-    pub fn add(&mut self, record: &v1::AuditPage) {
+impl AuditActivity {
+    pub fn add_record(&mut self, record: &v1::AuditPage) {
         if is_refusal(&record.outcome) {
             let (count, last) = self.refusals.entry((record.caller.clone(), record.outcome.clone())).or_default();
-            (*count, *last) = (*count + record.count, unix_ms(record.time.as_ref()));
+            (*count, *last) = (*count + record.count, to_unix_ms(record.time.as_ref()));
         }
         if record.outcome != "ok" {
             return;
@@ -38,11 +38,12 @@ impl Activity {
         if !self.active.contains(&record.caller) {
             self.active.insert(record.caller.clone());
         }
-        if RIGHTS.iter().chain(&SECURITY_KEY_CHANGES).any(|operation| operation.word() == record.operation) {
+        if RIGHTS_OPERATIONS.iter().chain(&SECURITY_KEY_CHANGES).any(|operation| operation.as_str() == record.operation)
+        {
             self.active.insert(record.resource_name.clone());
             self.rights.push(record.clone());
         }
-        if record.operation == Operation::SaveSnapshot.word() {
+        if record.operation == Operation::SaveSnapshot.as_str() {
             self.last_snapshot = Some(record.clone());
         }
     }

@@ -1,17 +1,17 @@
 //! Evidence that the keys survive the loss of a node, and of the cluster.
 
-use super::facts::Facts;
-use super::line::Line;
-use crate::display::{second, unix_ms};
-use crate::members::member_state;
+use super::evidence_line::EvidenceLine;
+use super::facts::ClusterFacts;
+use crate::display::{format_timestamp_seconds, to_unix_ms};
+use crate::members::member_state_label;
 use claviger_client::v1;
 use claviger_core::key::DAY_MS;
 
-pub fn lines(facts: &Facts) -> Vec<Line> {
-    vec![replicas(facts), snapshot(facts)]
+pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
+    vec![replicas_evidence(facts), snapshot_evidence(facts)]
 }
 
-fn replicas(facts: &Facts) -> Line {
+fn replicas_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let voters = facts.members.iter().filter(|node| node.votes).count();
     // A voter with an empty disk answers, but does not vote. A sealed one votes, but serves no call.
     let answering = || facts.members.iter().filter(|node| node.reachable);
@@ -29,32 +29,32 @@ fn replicas(facts: &Facts) -> Line {
         vec![
             node.node.to_string(),
             votes.to_owned(),
-            member_state(node).to_owned(),
+            member_state_label(node).to_owned(),
             node.location.clone(),
             node.version.clone(),
         ]
     };
-    Line::new("replicas", "The cluster can lose a node", ["", "A.8.14", "A1.2", "", "32(1)(b)"])
-        .found(working > voters / 2 + 1 && open - stuck > 1, finding)
-        .command("claviger operator status")
-        .details(&["node", "votes", "state", "location", "release"], facts.members.iter().map(row))
+    EvidenceLine::new("replicas", "The cluster can lose a node", ["", "A.8.14", "A1.2", "", "32(1)(b)"])
+        .with_finding(working > voters / 2 + 1 && open - stuck > 1, finding)
+        .with_command("claviger operator status")
+        .with_details(&["node", "votes", "state", "location", "release"], facts.members.iter().map(row))
 }
 
-fn snapshot(facts: &Facts) -> Line {
-    let line = Line::new(
+fn snapshot_evidence(facts: &ClusterFacts) -> EvidenceLine {
+    let line = EvidenceLine::new(
         "snapshots",
         "A snapshot was saved within a week",
         ["", "A.8.13", "A1.2", "164.308(a)(7)(ii)(A)", "32(1)(c)"],
     )
-    .command(facts.search("--operation SaveSnapshot"));
-    facts.of_logs(match &facts.activity.last_snapshot {
-        None => line.found(false, "No snapshot was saved in the period."),
-        Some(record) => line.found(
-            facts.now.since_ms(unix_ms(record.time.as_ref())) <= 7 * DAY_MS,
+    .with_command(facts.search_command("--operation SaveSnapshot"));
+    facts.with_log_coverage(match &facts.activity.last_snapshot {
+        None => line.with_finding(false, "No snapshot was saved in the period."),
+        Some(record) => line.with_finding(
+            facts.now.since_ms(to_unix_ms(record.time.as_ref())) <= 7 * DAY_MS,
             format!(
                 "{} last asked for one at {}. The cluster does not know whether it was kept, or can be restored.",
                 record.caller,
-                second(record.time.as_ref())
+                format_timestamp_seconds(record.time.as_ref())
             ),
         ),
     })

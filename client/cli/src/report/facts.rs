@@ -1,19 +1,19 @@
 //! Fetches everything that the report needs from the cluster. The lines of the report are pure functions of these
 //! answers.
 
-use super::activity::Activity;
-use super::line::{Line, Status};
-use crate::approval::Approvals;
-use crate::audit::logs::{Logs, Uncovered};
-use crate::audit::unusual::{History, history_begins};
-use crate::display::{timestamp, unix_ms};
+use super::activity::AuditActivity;
+use super::evidence_line::{EvidenceLine, EvidenceStatus};
+use crate::approval::ApprovalRequestList;
+use crate::audit::logs::{MergedLogs, SearchGaps};
+use crate::audit::unusual::{UsageHistory, history_start};
+use crate::display::{to_timestamp, to_unix_ms};
 use crate::failure::Failure;
 use crate::{key, role, tenant, transcripts};
 use claviger_client::{Client, v1};
-use claviger_core::custody::transcript::Transcripts;
+use claviger_core::custody::transcript::TranscriptFile;
 use claviger_core::time::UnixMs;
 
-pub struct Facts {
+pub struct ClusterFacts {
     /// The period.
     pub since: UnixMs,
     pub now: UnixMs,
@@ -22,52 +22,52 @@ pub struct Facts {
     pub members: Vec<v1::NodeStatus>,
     pub roles: Vec<v1::Role>,
     pub security_keys: v1::ListSecurityKeysResponse,
-    pub approvals: Approvals,
+    pub approvals: ApprovalRequestList,
     pub slots: Vec<v1::Slot>,
     /// Empty in a cluster without custodians.
     pub shares: Vec<v1::Share>,
-    pub transcripts: Transcripts,
+    pub transcripts: TranscriptFile,
     /// Each tenant with its keys.
     pub tenants: Vec<(String, Vec<v1::Key>)>,
     /// The oldest record that each node keeps.
     pub oldest: Vec<v1::AuditPage>,
-    pub activity: Activity,
+    pub activity: AuditActivity,
     /// It begins four weeks before the period.
-    pub history: History,
-    pub uncovered: Uncovered,
+    pub history: UsageHistory,
+    pub gaps: SearchGaps,
 }
 
-impl Facts {
-    pub async fn gather(client: &Client, since: UnixMs, now: UnixMs) -> Result<Facts, Failure> {
+impl ClusterFacts {
+    pub async fn gather(client: &Client, since: UnixMs, now: UnixMs) -> Result<ClusterFacts, Failure> {
         // First, so that a caller without the role is refused at once.
-        let (mut roles, _) = role::all(client).await?;
+        let (mut roles, _) = role::list_all_roles(client).await?;
         roles.sort_by(|a, b| a.identity.cmp(&b.identity));
         let seal = client.seal_status().await?;
         let mut members = client.newest_cluster_status().await?.nodes;
         members.retain(|node| node.wanted() != v1::MemberRole::Retired);
         let (security_keys, slots) = (client.security_keys().await?, client.slots().await?.slots);
         let shares = if seal.shares == 0 { Vec::new() } else { client.shares().await?.shares };
-        let (approvals, transcripts) = (Approvals::read(client).await?, transcripts::asked(client).await?);
+        let (approvals, transcripts) = (ApprovalRequestList::fetch(client).await?, transcripts::fetch(client).await?);
         let mut tenants = Vec::new();
-        for tenant in tenant::all(client).await? {
-            let (mut keys, _) = key::all(client, &tenant).await?;
+        for tenant in tenant::list_all_tenants(client).await? {
+            let (mut keys, _) = key::list_all_keys(client, &tenant).await?;
             keys.sort_by(|a, b| a.name.cmp(&b.name));
             tenants.push((tenant, keys));
         }
-        let mut oldest = Logs::search(client, v1::AuditSearch::default()).await?.first_records();
+        let mut oldest = MergedLogs::search(client, v1::AuditSearch::default()).await?.first_records();
         oldest.sort_by_key(|record| record.node);
-        let search = v1::AuditSearch { since: Some(timestamp(history_begins(since))), ..Default::default() };
+        let search = v1::AuditSearch { since: Some(to_timestamp(history_start(since))), ..Default::default() };
         let (mut logs, mut activity, mut history) =
-            (Logs::search(client, search).await?, Activity::default(), History::default());
+            (MergedLogs::search(client, search).await?, AuditActivity::default(), UsageHistory::default());
         // Later records include those of this very search.
-        while let Some(record) = logs.next().await.filter(|record| unix_ms(record.time.as_ref()) <= now) {
-            history.add(&record);
-            if unix_ms(record.time.as_ref()) >= since {
-                activity.add(&record);
+        while let Some(record) = logs.next_record().await.filter(|record| to_unix_ms(record.time.as_ref()) <= now) {
+            history.add_record(&record);
+            if to_unix_ms(record.time.as_ref()) >= since {
+                activity.add_record(&record);
             }
         }
-        let uncovered = logs.uncovered().await;
-        Ok(Facts {
+        let gaps = logs.find_gaps().await;
+        Ok(ClusterFacts {
             since,
             now,
             seal,
@@ -82,7 +82,7 @@ impl Facts {
             oldest,
             activity,
             history,
-            uncovered,
+            gaps,
         })
     }
 
@@ -92,23 +92,23 @@ impl Facts {
 
     /// The start of the period, or later if the cluster is younger or a node has removed old records.
     pub fn logged_since(&self) -> UnixMs {
-        let cut = self.oldest.iter().filter(|record| record.number > 1).map(|record| unix_ms(record.time.as_ref()));
-        let began = self.oldest.iter().map(|record| unix_ms(record.time.as_ref())).min();
+        let cut = self.oldest.iter().filter(|record| record.number > 1).map(|record| to_unix_ms(record.time.as_ref()));
+        let began = self.oldest.iter().map(|record| to_unix_ms(record.time.as_ref())).min();
         cut.chain(began).fold(self.since, UnixMs::max)
     }
 
     /// Completes a line that is based on the audit logs. It is never `shown` while records of a member are missing.
-    pub fn of_logs(&self, mut line: Line) -> Line {
-        if !self.uncovered.missing.is_empty() {
-            line.status = Status::Missing;
+    pub fn with_log_coverage(&self, mut line: EvidenceLine) -> EvidenceLine {
+        if !self.gaps.missing.is_empty() {
+            line.status = EvidenceStatus::Missing;
             line.finding += " This is incomplete: not every node's audit log could be read.";
         }
-        line.finding.extend(self.uncovered.retired.iter().map(|sentence| format!(" Note that {sentence}.")));
-        Line { since: line.since.or(Some(self.logged_since())), ..line }
+        line.finding.extend(self.gaps.retired.iter().map(|sentence| format!(" Note that {sentence}.")));
+        EvidenceLine { since: line.since.or(Some(self.logged_since())), ..line }
     }
 
     /// `claviger audit search` with these options, for the period of the report.
-    pub fn search(&self, options: &str) -> String {
+    pub fn search_command(&self, options: &str) -> String {
         format!("claviger audit search {options} --since {} --until {}", self.since, self.now)
     }
 }

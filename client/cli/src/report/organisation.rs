@@ -1,11 +1,11 @@
 //! What auditors also ask for, and no key store can show.
 
-use super::line::{Controls, Line};
+use super::evidence_line::{Controls, EvidenceLine};
 
-pub fn lines() -> Vec<Line> {
-    let line = |id, title, what: &str, controls: Controls| Line {
+pub fn evidence_lines() -> Vec<EvidenceLine> {
+    let line = |id, title, what: &str, controls: Controls| EvidenceLine {
         finding: format!("Show {what}."),
-        ..Line::new(id, title, controls)
+        ..EvidenceLine::new(id, title, controls)
     };
     vec![
         line(

@@ -1,24 +1,30 @@
 //! Explains why a node has refused an RSA signature that another tool accepts. This only chooses the message: it accepts nothing.
 
-use super::forms::{digest_bytes, hash_name};
+use super::formats::{digest_len, hash_name};
 use crate::failure::Failure;
-use claviger_core::algorithm::{Hash, RsaScheme};
+use claviger_core::algorithm::{HashAlgorithm, RsaScheme};
 use x509_parser::num_bigint::BigUint;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 use x509_parser::public_key::PublicKey;
 
 /// Some if `signature` is of this key and digest, but has another padding than the key's algorithm.
-pub fn explain(scheme: RsaScheme, hash: Hash, public_key: &[u8], digest: &[u8], signature: &[u8]) -> Option<Failure> {
+pub fn explain_padding_mismatch(
+    scheme: RsaScheme,
+    hash: HashAlgorithm,
+    public_key: &[u8],
+    digest: &[u8],
+    signature: &[u8],
+) -> Option<Failure> {
     let (_, info) = SubjectPublicKeyInfo::from_der(public_key).ok()?;
     let PublicKey::RSA(key) = info.parsed().ok()? else { return None };
     let [signed, exponent, modulus] = [signature, key.exponent, key.modulus].map(BigUint::from_bytes_be);
     let number = signed.modpow(&exponent, &modulus).to_bytes_be();
     let encoded = [vec![0; signature.len().checked_sub(number.len())?], number].concat();
 
-    let (wanted, name) = (digest_bytes(hash), hash_name(hash));
+    let (wanted, name) = (digest_len(hash), hash_name(hash));
     let is_pkcs1 = encoded.starts_with(b"\0\x01\xff\xff\xff\xff") && encoded.ends_with(digest);
     let pss_options = "-sigopt rsa_padding_mode:pss ";
-    let (found, options) = match pss_salt_bytes(hash, digest, &encoded) {
+    let (found, options) = match pss_salt_len(hash, digest, &encoded) {
         Some(salt) if scheme != RsaScheme::Pss || salt != wanted => {
             (format!("PSS padding with a salt of {salt} bytes"), pss_options)
         }
@@ -32,16 +38,18 @@ pub fn explain(scheme: RsaScheme, hash: Hash, public_key: &[u8], digest: &[u8], 
         ),
         _ => ("PKCS #1 v1.5".into(), "OpenSSL: no -sigopt; Vault: signature_algorithm=pkcs1v15".into()),
     };
-    Some(Failure::new(format!("the signature has {found}, and this key verifies only {taken}")).next(format!(
-        "sign in that form ({how}), or check this signature, as bytes, with the key from `claviger key public`: \
+    Some(Failure::new(format!("the signature has {found}, and this key verifies only {taken}")).with_next_step(
+        format!(
+            "sign in that form ({how}), or check this signature, as bytes, with the key from `claviger key public`: \
          `openssl dgst -{name} {options}-verify PUBLIC_KEY -signature SIGNATURE FILE`"
-    )))
+        ),
+    ))
 }
 
 /// The length of the salt, if `encoded` is a PSS encoding of `digest` (RFC 8017 §9.1.2). The modulus has whole bytes.
-fn pss_salt_bytes(hash: Hash, digest: &[u8], encoded: &[u8]) -> Option<usize> {
+fn pss_salt_len(hash: HashAlgorithm, digest: &[u8], encoded: &[u8]) -> Option<usize> {
     let hash_of = |parts: &[&[u8]]| {
-        let mut context = hash.begin();
+        let mut context = hash.new_context();
         context.update(&parts.concat());
         context.finish().as_ref().to_vec()
     };

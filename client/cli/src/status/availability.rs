@@ -1,12 +1,12 @@
 //! Decides from a status which nodes can answer calls that use keys, and says why the others cannot.
 
-use super::Status;
-use crate::audit::logs::numbered;
+use super::GatheredStatus;
+use crate::audit::logs::format_nodes;
 use claviger_client::v1::{self, MemberRole, SealState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// None if the node can answer, else the reason. A node before 0.3.0 does not say: it counts as serving while it is open.
-fn reason(state: SealState, serving: Option<bool>, given: &str) -> Option<&str> {
+fn not_serving_reason(state: SealState, serving: Option<bool>, given: &str) -> Option<&str> {
     match (serving, state) {
         (Some(true), _) | (None, SealState::Open) => None,
         (Some(false), _) => Some(given),
@@ -15,12 +15,12 @@ fn reason(state: SealState, serving: Option<bool>, given: &str) -> Option<&str> 
     }
 }
 
-pub fn own_reason(said: &v1::GetSealStatusResponse) -> Option<&str> {
-    reason(said.state(), said.serving, &said.not_serving_reason)
+pub fn self_reported_reason(status: &v1::GetSealStatusResponse) -> Option<&str> {
+    not_serving_reason(status.state(), status.serving, &status.not_serving_reason)
 }
 
 /// A reason of `docs/errors.md` in words.
-pub fn explain(reason: &str) -> &str {
+pub fn explain_reason(reason: &str) -> &str {
     match reason {
         "not_founded" => "not initialized",
         "no_quorum" => "no majority of the voters confirms a leader",
@@ -30,68 +30,74 @@ pub fn explain(reason: &str) -> &str {
     }
 }
 
-impl Status {
+impl GatheredStatus {
     /// The present members, as the newest report on the cluster lists them.
     pub fn members(&self) -> impl Iterator<Item = &v1::NodeStatus> {
-        self.cluster()
+        self.newest_view()
             .into_iter()
             .flat_map(|cluster| &cluster.nodes)
             .filter(|node| node.wanted() != MemberRole::Retired)
     }
 
     fn is_retired(&self, node: u64) -> bool {
-        let mut all = self.cluster().into_iter().flat_map(|cluster| &cluster.nodes);
+        let mut all = self.newest_view().into_iter().flat_map(|cluster| &cluster.nodes);
         all.any(|one| one.node == node && one.wanted() == MemberRole::Retired)
     }
 
-    fn answered(&self, node: u64) -> bool {
-        self.answers().any(|said| said.node == node)
+    fn has_answered(&self, node: u64) -> bool {
+        self.seal_statuses().any(|status| status.node == node)
     }
 
     /// What the asked nodes report about the nodes that they reach.
-    fn reached(&self) -> impl Iterator<Item = &v1::NodeStatus> {
+    fn nodes_reached_by_peers(&self) -> impl Iterator<Item = &v1::NodeStatus> {
         self.views.iter().flat_map(|view| &view.nodes).filter(|node| node.reachable)
     }
 
     /// For each known member, why it cannot answer; None if it can. A node's own report overrides the reports of other
     /// nodes.
-    fn reasons(&self) -> BTreeMap<u64, Option<&str>> {
-        let others =
-            self.reached().map(|node| (node.node, reason(node.state(), node.serving, &node.not_serving_reason)));
-        let own = self.answers().map(|said| (said.node, own_reason(said)));
+    fn not_serving_reasons(&self) -> BTreeMap<u64, Option<&str>> {
+        let others = self
+            .nodes_reached_by_peers()
+            .map(|node| (node.node, not_serving_reason(node.state(), node.serving, &node.not_serving_reason)));
+        let own = self.seal_statuses().map(|status| (status.node, self_reported_reason(status)));
         let mut reasons = BTreeMap::new();
         reasons.extend(others.chain(own).filter(|(node, _)| !self.is_retired(*node)));
         reasons
     }
 
     /// The members that cannot answer, by reason: "nodes 1 and 2: sealed; node 3: stopping". None if all that were heard of can.
-    pub fn not_serving(&self) -> Option<String> {
+    pub fn describe_not_serving(&self) -> Option<String> {
         let mut by_reason = BTreeMap::<&str, Vec<u64>>::new();
-        for (node, reason) in self.reasons() {
+        for (node, reason) in self.not_serving_reasons() {
             if let Some(reason) = reason {
                 by_reason.entry(reason).or_default().push(node);
             }
         }
-        let parts = by_reason.iter().map(|(reason, nodes)| format!("{}: {}", numbered(nodes.iter()), explain(reason)));
+        let parts = by_reason
+            .iter()
+            .map(|(reason, nodes)| format!("{}: {}", format_nodes(nodes.iter()), explain_reason(reason)));
         Some(parts.collect::<Vec<_>>().join("; ")).filter(|text| !text.is_empty())
     }
 
     /// True if some node can answer calls that use keys.
     pub fn is_serving(&self) -> bool {
-        self.lost_majority().is_none() && self.reasons().values().any(Option::is_none)
+        self.lost_majority().is_none() && self.not_serving_reasons().values().any(Option::is_none)
     }
 
     /// The number of lost voters and of all voters, if no majority is left. A lost voter answers neither this program nor any asked
     /// node, or has lost its data.
     pub fn lost_majority(&self) -> Option<(usize, usize)> {
         // A serving leader that was not asked may reach voters that the asked nodes do not.
-        let leader = self.cluster()?.leader;
-        if !self.answered(leader) && self.reached().any(|node| node.node == leader && node.serving == Some(true)) {
+        let leader = self.newest_view()?.leader;
+        if !self.has_answered(leader)
+            && self.nodes_reached_by_peers().any(|node| node.node == leader && node.serving == Some(true))
+        {
             return None;
         }
-        let voters: Vec<_> = self.cluster()?.nodes.iter().filter(|node| node.votes).collect();
+        let voters: Vec<_> = self.newest_view()?.nodes.iter().filter(|node| node.votes).collect();
         let is_lost = |voter: &&&v1::NodeStatus| {
-            let silent = !self.answered(voter.node) && !self.reached().any(|node| node.node == voter.node);
+            let silent =
+                !self.has_answered(voter.node) && !self.nodes_reached_by_peers().any(|node| node.node == voter.node);
             // A node with an empty disk answers, but does not vote.
             silent || voter.state() == SealState::Uninitialized
         };
@@ -100,34 +106,34 @@ impl Status {
     }
 
     /// The members that this asked node cannot reach. None if it has not said.
-    pub fn cannot_reach(&self, node: u64) -> Option<BTreeSet<u64>> {
+    pub fn unreachable_from(&self, node: u64) -> Option<BTreeSet<u64>> {
         let view = self.views.iter().find(|view| view.node == node)?;
         let silent = view.nodes.iter().filter(|other| !other.reachable && !self.is_retired(other.node));
         Some(silent.map(|other| other.node).collect())
     }
 
     /// One sentence for each asked node that cannot reach some member.
-    pub fn broken_links(&self) -> Vec<String> {
-        let asked: BTreeSet<u64> = self.answers().map(|said| said.node).collect();
+    pub fn describe_broken_links(&self) -> Vec<String> {
+        let asked: BTreeSet<u64> = self.seal_statuses().map(|status| status.node).collect();
         let sentence = |node: u64| {
-            let silent = self.cannot_reach(node).filter(|silent| !silent.is_empty())?;
-            Some(format!("Node {node} cannot reach {}.", numbered(silent.iter())))
+            let silent = self.unreachable_from(node).filter(|silent| !silent.is_empty())?;
+            Some(format!("Node {node} cannot reach {}.", format_nodes(silent.iter())))
         };
         asked.into_iter().filter_map(sentence).collect()
     }
 
     /// True if every member has answered itself. Any other address then belongs to no member: to a retired node, for example.
-    pub(super) fn has_all_members(&self) -> bool {
-        self.cluster().is_some() && self.members().all(|member| self.answered(member.node))
+    pub(super) fn have_all_members_answered(&self) -> bool {
+        self.newest_view().is_some() && self.members().all(|member| self.has_answered(member.node))
     }
 
     /// Members that were not asked, and that others report as not open.
-    pub(super) fn closed_elsewhere(&self) -> impl Iterator<Item = &v1::NodeStatus> {
-        self.members().filter(|node| node.reachable && node.state() != SealState::Open && !self.answered(node.node))
+    pub(super) fn unasked_members_not_open(&self) -> impl Iterator<Item = &v1::NodeStatus> {
+        self.members().filter(|node| node.reachable && node.state() != SealState::Open && !self.has_answered(node.node))
     }
 
     /// True if every asked member that has answered is serving.
-    pub(super) fn asked_are_serving(&self) -> bool {
-        self.answers().all(|said| own_reason(said).is_none() || self.is_retired(said.node))
+    pub(super) fn are_asked_nodes_serving(&self) -> bool {
+        self.seal_statuses().all(|status| self_reported_reason(status).is_none() || self.is_retired(status.node))
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn who_has_left_is_not_looked_for() {
+fn retired_node_is_not_shown_as_unreachable() {
     let shown = |reachable, wanted: v1::MemberRole| {
         let state = v1::SealState::Sealed.into();
         node_row(&v1::NodeStatus { reachable, wanted: wanted.into(), state, ..Default::default() })[2].clone()
@@ -22,24 +22,24 @@ fn a_status_names_the_members_that_hold_back_the_next_feature_level() {
             ..Default::default()
         };
         let nodes = nodes.iter().enumerate().map(node).collect();
-        level_waits(&v1::GetClusterStatusResponse { feature_level: level, nodes, ..Default::default() })
+        describe_feature_level_wait(&v1::GetClusterStatusResponse { feature_level: level, nodes, ..Default::default() })
     };
     assert_eq!([waits(1, &[1, 1, 0]), waits(2, &[2, 2, 0])], [None, None]);
-    let told = "feature level 1: it becomes 2 when node 2 runs a newer release and node 3 answers";
-    assert_eq!(waits(1, &[2, 1, 0]).as_deref(), Some(told));
+    let expected = "feature level 1: it becomes 2 when node 2 runs a newer release and node 3 answers";
+    assert_eq!(waits(1, &[2, 1, 0]).as_deref(), Some(expected));
 }
 
 #[test]
 fn a_voter_without_data_has_lost_its_disk() {
     let (reachable, state) = (true, v1::SealState::Uninitialized.into());
-    let shown = |votes| member_state(&v1::NodeStatus { reachable, state, votes, ..Default::default() });
+    let shown = |votes| member_state_label(&v1::NodeStatus { reachable, state, votes, ..Default::default() });
     assert_eq!(shown(true), "wiped: replace it");
     assert_eq!(shown(false), "uninitialized", "it has just joined, or the cluster was never founded");
 }
 
 /// The status of a cluster with this many voters, in which node 1 is open. Node 1 reaches the nodes in `reached`;
 /// this program reaches those in `answer`.
-fn seen(voters: u64, reached: &[u64], answer: &[u64]) -> Status {
+fn status_with_reachability(voters: u64, reached: &[u64], answer: &[u64]) -> GatheredStatus {
     let open = v1::SealState::Open.into();
     let node = |node| v1::NodeStatus {
         node,
@@ -54,63 +54,75 @@ fn seen(voters: u64, reached: &[u64], answer: &[u64]) -> Status {
     };
     let nodes = (1..=voters).map(node).collect();
     let cluster = v1::GetClusterStatusResponse { node: 1, leader: voters, nodes, ..Default::default() };
-    Status { nodes: answer.iter().map(says).collect(), views: vec![cluster] }
+    GatheredStatus { nodes: answer.iter().map(says).collect(), views: vec![cluster] }
 }
 
 #[test]
 fn a_sealed_voter_that_was_not_asked_is_named_first() {
-    let mut status = seen(3, &[1, 2, 3], &[1, 2]);
-    assert!(!status.text().contains("is sealed"), "{}", status.text());
+    let mut status = status_with_reachability(3, &[1, 2, 3], &[1, 2]);
+    assert!(!status.to_text().contains("is sealed"), "{}", status.to_text());
     status.views[0].nodes.iter_mut().for_each(|node| node.state = v1::SealState::Sealed.into());
     let named = "Node 3 is sealed, and was not asked itself: add its address to --addr";
-    assert!(status.text().starts_with(named) && !status.text().contains("Node 2 is sealed"), "{}", status.text());
-    assert_eq!(status.report().unwrap().exit, 0, "scripts ask about the nodes that they name");
+    assert!(
+        status.to_text().starts_with(named) && !status.to_text().contains("Node 2 is sealed"),
+        "{}",
+        status.to_text()
+    );
+    assert_eq!(status.to_report().unwrap().exit, 0, "scripts ask about the nodes that they name");
     status.views[0].nodes[2].votes = false;
-    assert_eq!(status.strict_report().unwrap().exit, EXIT_SEALED, "--wait counts it, even as a learner");
+    assert_eq!(status.to_strict_report().unwrap().exit, EXIT_SEALED, "--wait counts it, even as a learner");
 }
 
 #[test]
 fn a_status_without_a_majority_says_so_and_exits_with_3() {
-    let report = seen(3, &[1], &[1]).report().unwrap();
+    let report = status_with_reachability(3, &[1], &[1]).to_report().unwrap();
     assert_eq!((report.exit, &report.json["majority"]), (EXIT_NOT_SERVING, &json!(false)));
-    let told = "NO MAJORITY: 2 of 3 nodes cannot be reached. Nothing is encrypted or decrypted.";
-    assert!(report.text.starts_with(told), "{}", report.text);
+    let expected = "NO MAJORITY: 2 of 3 nodes cannot be reached. Nothing is encrypted or decrypted.";
+    assert!(report.text.starts_with(expected), "{}", report.text);
     assert!(report.text.contains("no leader: node 3 led and cannot be reached"), "{}", report.text);
-    assert_eq!(seen(4, &[1, 2], &[1]).report().unwrap().exit, EXIT_NOT_SERVING, "half of them is no majority");
+    assert_eq!(
+        status_with_reachability(4, &[1, 2], &[1]).to_report().unwrap().exit,
+        EXIT_NOT_SERVING,
+        "half of them is no majority"
+    );
     for (voters, reached, answer) in [(3, &[1, 2][..], &[1][..]), (1, &[1], &[1]), (3, &[1], &[1, 2])] {
-        assert_eq!(seen(voters, reached, answer).report().unwrap().exit, 0, "{voters}, {reached:?}, {answer:?}");
+        assert_eq!(
+            status_with_reachability(voters, reached, answer).to_report().unwrap().exit,
+            0,
+            "{voters}, {reached:?}, {answer:?}"
+        );
     }
 }
 
 /// Three open voters that were all asked. Those in `cut` reach no other node, and do not serve.
-fn partitioned(cut: &[u64]) -> Status {
-    let mut status = seen(3, &[], &[1, 2, 3]);
+fn partitioned_status(cut: &[u64]) -> GatheredStatus {
+    let mut status = status_with_reachability(3, &[], &[1, 2, 3]);
     status.views.clear();
-    for said in status.nodes.iter_mut().filter_map(|(_, said)| said.as_mut().ok()) {
-        let is_cut = cut.contains(&said.node);
-        said.serving = Some(!is_cut);
-        said.not_serving_reason = if is_cut { "no_quorum".into() } else { String::new() };
+    for seal_status in status.nodes.iter_mut().filter_map(|(_, seal_status)| seal_status.as_mut().ok()) {
+        let is_cut = cut.contains(&seal_status.node);
+        seal_status.serving = Some(!is_cut);
+        seal_status.not_serving_reason = if is_cut { "no_quorum".into() } else { String::new() };
         let reached: Vec<u64> =
-            (1..=3).filter(|other| *other == said.node || !(is_cut || cut.contains(other))).collect();
-        let view = seen(3, &reached, &[]).views.remove(0);
-        status.views.push(v1::GetClusterStatusResponse { node: said.node, ..view });
+            (1..=3).filter(|other| *other == seal_status.node || !(is_cut || cut.contains(other))).collect();
+        let view = status_with_reachability(3, &reached, &[]).views.remove(0);
+        status.views.push(v1::GetClusterStatusResponse { node: seal_status.node, ..view });
     }
     status
 }
 
 #[test]
 fn a_status_exits_with_3_if_all_nodes_are_reached_and_none_can_answer() {
-    let report = partitioned(&[1, 2, 3]).report().unwrap();
+    let report = partitioned_status(&[1, 2, 3]).to_report().unwrap();
     assert_eq!((report.exit, &report.json["serving"]), (EXIT_NOT_SERVING, &json!(false)));
     assert!(report.text.starts_with("NO NODE CAN ANSWER (nodes 1, 2 and 3: no majority"), "{}", report.text);
     assert!(report.text.contains("Node 2 cannot reach nodes 1 and 3."), "{}", report.text);
 }
 
 #[test]
-fn one_node_that_cannot_answer_is_named_and_only_wait_counts_it() {
-    let status = partitioned(&[3]);
-    let report = status.report().unwrap();
-    assert_eq!((report.exit, status.strict_report().unwrap().exit), (0, EXIT_FAILED));
+fn one_node_that_cannot_answer_is_named_and_fails_only_the_strict_report() {
+    let status = partitioned_status(&[3]);
+    let report = status.to_report().unwrap();
+    assert_eq!((report.exit, status.to_strict_report().unwrap().exit), (0, EXIT_FAILED));
     let third = &report.json["endpoints"][2];
     assert_eq!((&third["seal"]["serving"], &third["cannot_reach"]), (&json!(false), &json!([1, 2])));
     assert!(report.text.contains("open, but cannot answer: no majority"), "{}", report.text);
@@ -118,7 +130,7 @@ fn one_node_that_cannot_answer_is_named_and_only_wait_counts_it() {
 
 #[test]
 fn a_serving_leader_that_was_not_asked_has_a_majority() {
-    let mut status = seen(5, &[1, 5], &[1]);
+    let mut status = status_with_reachability(5, &[1, 5], &[1]);
     assert!(!status.is_serving());
     status.views[0].nodes[4].serving = Some(true);
     assert!(status.is_serving());

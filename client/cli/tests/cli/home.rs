@@ -1,47 +1,47 @@
 //! A caller's home folder, for tests that run the command line as a program.
 
 use claviger_client::v1::SealState;
-use claviger_fake_node::{Node, Pki, Script};
+use claviger_fake_node::{FakeNode, Script, TestPki};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use std::io::Read;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 /// A caller's home: certificate, configuration, and nodes to ask.
-pub struct Home {
-    pub pki: Pki,
+pub struct CallerHome {
+    pub pki: TestPki,
     pub caller: (PathBuf, PathBuf),
 }
 
-impl Home {
+impl CallerHome {
     pub fn new() -> Self {
-        let pki = Pki::new();
+        let pki = TestPki::new();
         let caller = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
-        Home { pki, caller }
+        CallerHome { pki, caller }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
         self.pki.folder.path().join(name)
     }
 
-    pub fn node(&self, number: u64, state: SealState, script: Script) -> Node {
+    pub fn start_node(&self, number: u64, state: SealState, script: Script) -> FakeNode {
         let uri = format!("spiffe://example.org/claviger/node/{number}");
-        Node::start(&self.pki, &self.pki.issue(&format!("node{number}"), &[&uri], 4000), state, script)
+        FakeNode::start(&self.pki, &self.pki.issue(&format!("node{number}"), &[&uri], 4000), state, script)
     }
 
     /// A command without the tester's own environment.
-    pub fn bare(&self, arguments: &[&str]) -> Command {
+    pub fn bare_command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_claviger"));
         command.args(arguments).env_clear().env("HOME", self.pki.folder.path()).current_dir(self.pki.folder.path());
         command
     }
 
-    pub fn run(&self, nodes: &[&Node], arguments: &[&str]) -> Output {
+    pub fn run(&self, nodes: &[&FakeNode], arguments: &[&str]) -> Output {
         self.command(nodes, arguments).output().unwrap()
     }
 
     /// What a command prints to a terminal, and its exit code.
-    pub fn shown(&self, nodes: &[&Node], arguments: &[&str]) -> (String, i32) {
+    pub fn run_at_terminal(&self, nodes: &[&FakeNode], arguments: &[&str]) -> (String, i32) {
         let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         grantpt(&ours).unwrap();
         unlockpt(&ours).unwrap();
@@ -56,24 +56,24 @@ impl Home {
         (String::from_utf8(shown).unwrap(), child.wait().unwrap().code().unwrap())
     }
 
-    pub fn command(&self, nodes: &[&Node], arguments: &[&str]) -> Command {
+    pub fn command(&self, nodes: &[&FakeNode], arguments: &[&str]) -> Command {
         let addresses: Vec<String> = nodes.iter().map(|n| n.address.to_string()).collect();
-        let mut command = self.bare(arguments);
-        command.env("CLAVIGER_ADDR", addresses.join(",")).env("CLAVIGER_CA", self.pki.ca());
+        let mut command = self.bare_command(arguments);
+        command.env("CLAVIGER_ADDR", addresses.join(",")).env("CLAVIGER_CA", self.pki.ca_path());
         command.env("CLAVIGER_CERT", &self.caller.0).env("CLAVIGER_KEY_FILE", &self.caller.1);
         command.env("CLAVIGER_DEADLINE_MS", "2000").stdin(Stdio::null());
         command
     }
 }
 
-pub fn code(output: &Output) -> i32 {
+pub fn exit_code(output: &Output) -> i32 {
     output.status.code().unwrap()
 }
 
-pub fn out(output: &Output) -> String {
+pub fn stdout_text(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-pub fn err(output: &Output) -> String {
+pub fn stderr_text(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }

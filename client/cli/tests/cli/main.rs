@@ -1,9 +1,9 @@
 //! Runs the command line as a program, against fake nodes and files.
 
 mod ciphertexts;
+mod commands;
 mod errors;
 mod home;
-mod offline;
 mod openpgp;
-mod stories;
+mod snapshot_decrypt;
 mod unusual;

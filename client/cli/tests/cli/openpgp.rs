@@ -7,20 +7,21 @@ use std::process::{Command, Output};
 use tempfile::TempDir;
 
 /// A home folder of gpg with the keys of ada and of eve; ada's gpg.conf names eve's. It has a gpg agent of its own.
-struct Keys(TempDir);
+struct GpgHome(TempDir);
 
-impl Keys {
-    fn new() -> Keys {
-        let keys = Keys(tempfile::tempdir().unwrap());
+impl GpgHome {
+    fn new() -> GpgHome {
+        let keys = GpgHome(tempfile::tempdir().unwrap());
         fs::set_permissions(keys.0.path(), Permissions::from_mode(0o700)).unwrap();
         for name in ["ada", "eve"] {
-            let made = keys.gpg(&["--passphrase", "", "--quick-gen-key", name, "future-default", "default", "never"]);
-            assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+            let output =
+                keys.run_gpg(&["--passphrase", "", "--quick-gen-key", name, "future-default", "default", "never"]);
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         }
         keys
     }
 
-    fn gpg(&self, words: &[&str]) -> Output {
+    fn run_gpg(&self, words: &[&str]) -> Output {
         Command::new("gpg").args(["--batch", "--quiet"]).args(words).env("GNUPGHOME", self.0.path()).output().unwrap()
     }
 
@@ -36,13 +37,13 @@ impl Keys {
     }
 
     /// The number of keys that open the file.
-    fn recipients(&self, file: &Path) -> usize {
-        let listed = self.gpg(&["--status-fd", "1", "--list-only", "--decrypt", file.to_str().unwrap()]);
+    fn count_recipients(&self, file: &Path) -> usize {
+        let listed = self.run_gpg(&["--status-fd", "1", "--list-only", "--decrypt", file.to_str().unwrap()]);
         String::from_utf8(listed.stdout).unwrap().matches("ENC_TO").count()
     }
 }
 
-impl Drop for Keys {
+impl Drop for GpgHome {
     /// gpg leaves its agent running: stop it.
     fn drop(&mut self) {
         Command::new("gpgconf").args(["--kill", "gpg-agent"]).env("GNUPGHOME", self.0.path()).output().ok();
@@ -51,18 +52,18 @@ impl Drop for Keys {
 
 #[test]
 fn a_private_file_opens_with_the_custodians_key_alone() {
-    let keys = Keys::new();
-    let (made, file) = keys.keygen("encrypt-to eve\nhidden-encrypt-to eve\n");
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    assert_eq!(keys.recipients(&file), 1);
+    let keys = GpgHome::new();
+    let (output, file) = keys.keygen("encrypt-to eve\nhidden-encrypt-to eve\n");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(keys.count_recipients(&file), 1);
 }
 
 #[test]
 fn refuses_to_encrypt_a_private_file_to_others() {
-    let keys = Keys::new();
+    let keys = GpgHome::new();
     let (refused, file) = keys.keygen("recipient eve\n");
-    let said = String::from_utf8(refused.stderr).unwrap();
+    let stderr = String::from_utf8(refused.stderr).unwrap();
     assert_eq!(refused.status.code(), Some(1));
-    assert!(said.contains("to other keys as well") && said.contains("gpg.conf"), "{said}");
+    assert!(stderr.contains("to other keys as well") && stderr.contains("gpg.conf"), "{stderr}");
     assert!(!file.exists());
 }

@@ -1,7 +1,7 @@
 //! Our rules, and two simpler rivals.
 
-use crate::usage::{Caller, SCORED};
-use claviger_unusual::{Event, Limits, Rule, Usage};
+use crate::usage::{SCORED, SimulatedCaller};
+use claviger_unusual::{Limits, Rule, Usage, UsageEvent};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +20,7 @@ pub enum Detector {
 pub type Alarms = BTreeMap<(usize, usize), (usize, Rule)>;
 
 impl Detector {
-    pub fn alarms(self, caller: &Caller) -> Alarms {
+    pub fn alarms(self, caller: &SimulatedCaller) -> Alarms {
         let limit = |series: usize, hour: usize| match self {
             Detector::Ours(_) => unreachable!("it has code of its own"),
             Detector::Fixed { decryptions, refusals } => {
@@ -42,7 +42,7 @@ impl Detector {
             }
         };
         if let Detector::Ours(limits) = self {
-            return ours(&limits, caller);
+            return alarms_by_our_rules(&limits, caller);
         }
         let mut alarms = Alarms::new();
         for (series, counts) in caller.series.iter().enumerate() {
@@ -55,16 +55,19 @@ impl Detector {
     }
 }
 
-fn ours(limits: &Limits, caller: &Caller) -> Alarms {
+fn alarms_by_our_rules(limits: &Limits, caller: &SimulatedCaller) -> Alarms {
     let mut usage = Usage::default();
-    usage.add(0, Event::Other);
-    caller.rights_changed.iter().for_each(|day| usage.add(*day as u32 * 24, Event::RightsChanged { identity: "" }));
+    usage.add(0, UsageEvent::Other);
+    caller
+        .rights_changed
+        .iter()
+        .for_each(|day| usage.add(*day as u32 * 24, UsageEvent::RightsChanged { identity: "" }));
     for (series, counts) in caller.series.iter().enumerate() {
         let key = &series.to_string();
         for (hour, count) in (0..).zip(counts).filter(|(_, count)| **count > 0) {
             match series {
-                0 => usage.add(hour, Event::Refused { caller: "", calls: *count }),
-                _ => usage.add(hour, Event::Used { caller: "", key, decryptions: *count }),
+                0 => usage.add(hour, UsageEvent::Refused { caller: "", calls: *count }),
+                _ => usage.add(hour, UsageEvent::Used { caller: "", key, decryptions: *count }),
             }
         }
     }

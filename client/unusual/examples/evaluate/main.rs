@@ -8,7 +8,7 @@ use claviger_unusual::{LIMITS, Limits, Rule};
 use detector::Detector;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
-use usage::{Abuse, Dice, Planted, SCORED, organisation};
+use usage::{Abuse, PlantedAbuse, SCORED, UsagePrng, generate_organization};
 
 const DEVELOPMENT: RangeInclusive<u64> = 1..=200;
 /// Do not tune on these seeds. After a change of the rules or of the usage, take the next 400.
@@ -29,24 +29,24 @@ struct Score {
     false_alarms: Vec<Vec<Rule>>,
 }
 
-fn score(detector: Detector, seeds: RangeInclusive<u64>) -> Score {
+fn score_detector(detector: Detector, seeds: RangeInclusive<u64>) -> Score {
     let mut score = Score::default();
     for seed in seeds {
-        let mut dice = Dice::new(seed);
-        let callers = organisation(&mut dice);
+        let mut prng = UsagePrng::new(seed);
+        let callers = generate_organization(&mut prng);
         let alarms = callers.iter().flat_map(|caller| detector.alarms(caller).into_values());
         score.false_alarms.push(alarms.map(|(_, rule)| rule).collect());
         for (delays, abuse) in score.delays.iter_mut().zip(Abuse::ALL) {
-            delays.extend((0..PLANTED).map(|_| delay(detector, abuse.plant(&callers, &mut dice))));
+            delays.extend((0..PLANTED).map(|_| detection_delay(detector, abuse.plant(&callers, &mut prng))));
         }
     }
     score
 }
 
 /// Minutes from the start of an abuse to its alarm. An alarm does not count if that day would have had one anyway.
-fn delay(detector: Detector, mut planted: Planted<'_>) -> Option<usize> {
+fn detection_delay(detector: Detector, mut planted: PlantedAbuse<'_>) -> Option<usize> {
     let (series, anyway) = (planted.series, detector.alarms(planted.clean));
-    let first = |planted: &Planted<'_>| {
+    let first = |planted: &PlantedAbuse<'_>| {
         let new = detector
             .alarms(&planted.abused)
             .into_iter()
@@ -64,7 +64,7 @@ fn delay(detector: Detector, mut planted: Planted<'_>) -> Option<usize> {
 }
 
 /// The mean, and half the width of its 95 % interval.
-fn estimate(values: impl Iterator<Item = f64>) -> (f64, f64) {
+fn mean_and_interval(values: impl Iterator<Item = f64>) -> (f64, f64) {
     let values: Vec<f64> = values.collect();
     let (count, mean) = (values.len() as f64, values.iter().sum::<f64>() / values.len() as f64);
     let variance = values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / (count - 1.0);
@@ -73,21 +73,21 @@ fn estimate(values: impl Iterator<Item = f64>) -> (f64, f64) {
 
 impl Score {
     /// In percent. Organisations are the independent samples.
-    fn found(&self, abuse: usize) -> (f64, f64) {
+    fn detection_rate(&self, abuse: usize) -> (f64, f64) {
         let of_one = |delays: &[Option<usize>]| 100.0 * delays.iter().flatten().count() as f64 / PLANTED as f64;
-        estimate(self.delays[abuse].chunks(PLANTED).map(of_one))
+        mean_and_interval(self.delays[abuse].chunks(PLANTED).map(of_one))
     }
 
     /// False alarms in a week: of one rule, or of all.
-    fn weekly(&self, rule: Option<Rule>) -> (f64, f64) {
+    fn weekly_false_alarms(&self, rule: Option<Rule>) -> (f64, f64) {
         let of_one = |alarms: &Vec<Rule>| alarms.iter().filter(|one| rule.is_none_or(|rule| rule == **one)).count();
-        estimate(self.false_alarms.iter().map(|alarms| of_one(alarms) as f64 * 168.0 / SCORED.len() as f64))
+        mean_and_interval(self.false_alarms.iter().map(|alarms| of_one(alarms) as f64 * 168.0 / SCORED.len() as f64))
     }
 
-    fn found_cell(&self, abuse: usize) -> String {
+    fn format_detection_cell(&self, abuse: usize) -> String {
         let mut delays: Vec<usize> = self.delays[abuse].iter().flatten().copied().collect();
         delays.sort_unstable();
-        let (found, interval) = self.found(abuse);
+        let (found, interval) = self.detection_rate(abuse);
         match delays.get(delays.len() / 2) {
             None => "0 %".to_owned(),
             Some(minutes @ ..180) => format!("{found:.1} % ± {interval:.1}, {minutes} min"),
@@ -103,9 +103,9 @@ const RULES: [(&str, Option<Rule>); 4] = [
     ("for a first use", Some(Rule::FirstUse)),
 ];
 
-fn table(out: &mut impl Write) -> io::Result<()> {
-    let scores =
-        [Detector::Ours(LIMITS), FIXED, Detector::Deviations(LIMITS)].map(|detector| score(detector, HELD_OUT));
+fn print_table(out: &mut impl Write) -> io::Result<()> {
+    let scores = [Detector::Ours(LIMITS), FIXED, Detector::Deviations(LIMITS)]
+        .map(|detector| score_detector(detector, HELD_OUT));
     writeln!(
         out,
         "| a stolen certificate is used for | these rules | a fixed limit | mean and 3 deviations |\n|---|---|---|---|"
@@ -115,13 +115,13 @@ fn table(out: &mut impl Write) -> io::Result<()> {
             out,
             "| {} | {} |",
             abuse.title(),
-            scores.each_ref().map(|score| score.found_cell(number)).join(" | ")
+            scores.each_ref().map(|score| score.format_detection_cell(number)).join(" | ")
         )?;
     }
     for (title, rule) in RULES {
         let cells = scores
             .each_ref()
-            .map(|score| score.weekly(rule))
+            .map(|score| score.weekly_false_alarms(rule))
             .map(|(mean, interval)| format!("{mean:.2} ± {interval:.2}"));
         writeln!(out, "| {title} | {} |", cells.join(" | "))?;
     }
@@ -129,7 +129,7 @@ fn table(out: &mut impl Write) -> io::Result<()> {
 }
 
 /// Prints a line for each setting: the share found of each abuse, and the false alarms of each of [`RULES`].
-fn tune(out: &mut impl Write) -> io::Result<()> {
+fn print_tuning_results(out: &mut impl Write) -> io::Result<()> {
     let minimums = [(100, 20), (300, 50), (1_000, 200)];
     let ours = [2, 3, 4].map(|factor| {
         minimums.map(|(decryptions_min, refusals_min)| Detector::Ours(Limits { factor, decryptions_min, refusals_min }))
@@ -145,25 +145,39 @@ fn tune(out: &mut impl Write) -> io::Result<()> {
     ];
     let fixed = fixed.map(|(decryptions, refusals)| Detector::Fixed { decryptions, refusals });
     for detector in ours.into_iter().flatten().chain(fixed) {
-        let score = score(detector, DEVELOPMENT);
-        let found: Vec<f64> = (0..Abuse::ALL.len()).map(|abuse| score.found(abuse).0).collect();
+        let score = score_detector(detector, DEVELOPMENT);
+        let found: Vec<f64> = (0..Abuse::ALL.len()).map(|abuse| score.detection_rate(abuse).0).collect();
         writeln!(
             out,
             "{detector:?}: found {found:.1?} %; false alarms {:.2?}",
-            RULES.map(|(_, rule)| score.weekly(rule).0)
+            RULES.map(|(_, rule)| score.weekly_false_alarms(rule).0)
         )?;
     }
     Ok(())
 }
 
 fn main() -> io::Result<()> {
-    if std::env::args().any(|word| word == "--tune") { tune(&mut io::stdout()) } else { table(&mut io::stdout()) }
+    if std::env::args().any(|arg| arg == "--tune") {
+        print_tuning_results(&mut io::stdout())
+    } else {
+        print_table(&mut io::stdout())
+    }
 }
 
 #[test]
-fn the_rules_keep_their_lead_on_some_development_seeds() {
-    let (ours, fixed) = (score(Detector::Ours(LIMITS), 1..=20), score(FIXED, 1..=20));
-    assert!(ours.found(0).0 >= 95.0 && fixed.found(0).0 < 50.0, "{:?} {:?}", ours.found(0), fixed.found(0));
-    assert!(ours.found(4).0 >= 80.0 && ours.found(5).0 >= 85.0, "{:?} {:?}", ours.found(4), ours.found(5));
-    assert!(ours.weekly(None).0 <= 2.5, "{:?}", ours.weekly(None));
+fn rules_beat_fixed_limit_on_development_seeds() {
+    let (ours, fixed) = (score_detector(Detector::Ours(LIMITS), 1..=20), score_detector(FIXED, 1..=20));
+    assert!(
+        ours.detection_rate(0).0 >= 95.0 && fixed.detection_rate(0).0 < 50.0,
+        "{:?} {:?}",
+        ours.detection_rate(0),
+        fixed.detection_rate(0)
+    );
+    assert!(
+        ours.detection_rate(4).0 >= 80.0 && ours.detection_rate(5).0 >= 85.0,
+        "{:?} {:?}",
+        ours.detection_rate(4),
+        ours.detection_rate(5)
+    );
+    assert!(ours.weekly_false_alarms(None).0 <= 2.5, "{:?}", ours.weekly_false_alarms(None));
 }

@@ -11,52 +11,52 @@ pub const SCORED: Range<usize> = 35 * 24..DAYS * 24;
 /// Callers below this number work every day, and get the abuse.
 const REGULAR: usize = 90;
 
-pub struct Dice(ChaCha8Rng);
+pub struct UsagePrng(ChaCha8Rng);
 
-impl Dice {
-    pub fn new(seed: u64) -> Dice {
-        Dice(ChaCha8Rng::seed_from_u64(seed))
+impl UsagePrng {
+    pub fn new(seed: u64) -> UsagePrng {
+        UsagePrng(ChaCha8Rng::seed_from_u64(seed))
     }
 
-    fn between(&mut self, low: f64, high: f64) -> f64 {
+    fn uniform(&mut self, low: f64, high: f64) -> f64 {
         low + (high - low) * (self.0.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    fn among(&mut self, range: Range<usize>) -> usize {
-        self.between(range.start as f64, range.end as f64) as usize
+    fn index_in(&mut self, range: Range<usize>) -> usize {
+        self.uniform(range.start as f64, range.end as f64) as usize
     }
 
     fn chance(&mut self, probability: f64) -> bool {
-        self.between(0.0, 1.0) < probability
+        self.uniform(0.0, 1.0) < probability
     }
 
     /// Every order of magnitude is as likely.
-    fn magnitude(&mut self, low: f64, high: f64) -> f64 {
-        self.between(low.ln(), high.ln()).exp()
+    fn log_uniform(&mut self, low: f64, high: f64) -> f64 {
+        self.uniform(low.ln(), high.ln()).exp()
     }
 
     /// A log-normal factor around 1 (Box and Muller).
-    fn noise(&mut self, sigma: f64) -> f64 {
-        let radius = (-2.0 * (1.0 - self.between(0.0, 1.0)).ln()).sqrt();
-        (sigma * radius * self.between(0.0, std::f64::consts::TAU).cos()).exp()
+    fn log_normal(&mut self, sigma: f64) -> f64 {
+        let radius = (-2.0 * (1.0 - self.uniform(0.0, 1.0)).ln()).sqrt();
+        (sigma * radius * self.uniform(0.0, std::f64::consts::TAU).cos()).exp()
     }
 }
 
 #[derive(Clone)]
-pub struct Caller {
+pub struct SimulatedCaller {
     /// Calls in each hour. The first series has the refused calls, each further one the decryptions with one key.
     pub series: Vec<Vec<u64>>,
     /// The days on which its rights changed.
     pub rights_changed: Vec<usize>,
 }
 
-pub fn organisation(dice: &mut Dice) -> Vec<Caller> {
-    (0..CALLERS).map(|number| caller(number, dice)).collect()
+pub fn generate_organization(prng: &mut UsagePrng) -> Vec<SimulatedCaller> {
+    (0..CALLERS).map(|number| generate_caller(number, prng)).collect()
 }
 
-fn caller(number: usize, dice: &mut Dice) -> Caller {
-    let mut rights_changed: Vec<usize> = (0..DAYS).filter(|_| dice.chance(1.0 / 90.0)).collect();
-    let (shift, launch, quarter) = (dice.among(0..24), dice.among(10..DAYS), dice.among(0..91));
+fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
+    let mut rights_changed: Vec<usize> = (0..DAYS).filter(|_| prng.chance(1.0 / 90.0)).collect();
+    let (shift, launch, quarter) = (prng.index_in(0..24), prng.index_in(10..DAYS), prng.index_in(0..91));
     let office = |hour: usize| match ((hour + shift) / 24 % 7, (hour + shift) % 24) {
         (0..5, 8..18) => 1.0,
         _ => 0.1,
@@ -72,37 +72,37 @@ fn caller(number: usize, dice: &mut Dice) -> Caller {
         _ => office(hour) * (hour.saturating_sub(launch * 24) as f64 / 72.0).min(1.0),
     };
     if number >= 95 {
-        rights_changed.push(launch - dice.among(0..10));
+        rights_changed.push(launch - prng.index_in(0..10));
     }
-    let (peak, growth) = (dice.magnitude(30.0, 100_000.0), dice.between(1.0, 1.01));
+    let (peak, growth) = (prng.log_uniform(30.0, 100_000.0), prng.uniform(1.0, 1.01));
     // Three in ten fill a cache at each restart, every ten days or so.
-    let cache = if number < 75 && dice.chance(0.3) { peak * dice.between(1.0, 6.0) } else { 0.0 };
-    let failing = if dice.chance(0.2) { 0.001 } else { 0.0 };
+    let cache = if number < 75 && prng.chance(0.3) { peak * prng.uniform(1.0, 6.0) } else { 0.0 };
+    let failing = if prng.chance(0.2) { 0.001 } else { 0.0 };
     let (mut load, mut refused) = (Vec::new(), Vec::new());
     for day in 0..DAYS {
-        let today = peak * growth.powi(day as i32) * dice.noise(0.2);
-        load.extend((day * 24..day * 24 + 24).map(|hour| today * shape(hour) * dice.noise(0.15)));
+        let today = peak * growth.powi(day as i32) * prng.log_normal(0.2);
+        load.extend((day * 24..day * 24 + 24).map(|hour| today * shape(hour) * prng.log_normal(0.15)));
         refused.extend(load[day * 24..].iter().map(|calls| (calls * failing) as u64));
-        if dice.chance(0.1) {
-            load[day * 24 + dice.among(0..24)] += cache * dice.noise(0.1);
+        if prng.chance(0.1) {
+            load[day * 24 + prng.index_in(0..24)] += cache * prng.log_normal(0.1);
         }
         // A storm of retries once a year. Every third one is caused by a wrong setting, and its calls are refused.
-        if number < REGULAR && dice.chance(1.0 / 365.0) {
+        if number < REGULAR && prng.chance(1.0 / 365.0) {
             let (start, times, is_refused) =
-                (day * 24 + dice.among(0..22), dice.between(2.0, 5.0), dice.chance(1.0 / 3.0));
-            for hour in start..start + dice.among(1..4) {
+                (day * 24 + prng.index_in(0..22), prng.uniform(2.0, 5.0), prng.chance(1.0 / 3.0));
+            for hour in start..start + prng.index_in(1..4) {
                 if is_refused { refused[hour] += (load[hour] * times) as u64 } else { load[hour] *= times }
             }
         }
     }
-    let shares = &[1.0, 0.3, 0.05][..if number < REGULAR { dice.among(1..4) } else { 1 }];
+    let shares = &[1.0, 0.3, 0.05][..if number < REGULAR { prng.index_in(1..4) } else { 1 }];
     let keys = shares.iter().map(|share| load.iter().map(|calls| (calls * share).round() as u64).collect());
     let mut series: Vec<Vec<u64>> = [refused].into_iter().chain(keys).collect();
     // One in twenty reads from an archive about once a month.
-    if number < REGULAR && dice.chance(0.05) {
-        series.push((0..DAYS * 24).map(|_| 20 * u64::from(dice.chance(1.0 / 720.0))).collect());
+    if number < REGULAR && prng.chance(0.05) {
+        series.push((0..DAYS * 24).map(|_| 20 * u64::from(prng.chance(1.0 / 720.0))).collect());
     }
-    Caller { series, rights_changed }
+    SimulatedCaller { series, rights_changed }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,9 +118,9 @@ pub enum Abuse {
 }
 
 /// A caller with and without an abuse.
-pub struct Planted<'a> {
-    pub clean: &'a Caller,
-    pub abused: Caller,
+pub struct PlantedAbuse<'a> {
+    pub clean: &'a SimulatedCaller,
+    pub abused: SimulatedCaller,
     pub series: usize,
     pub hours: Range<usize>,
 }
@@ -138,8 +138,8 @@ impl Abuse {
         }
     }
 
-    pub fn plant<'a>(self, callers: &'a [Caller], dice: &mut Dice) -> Planted<'a> {
-        let clean = &callers[dice.among(0..REGULAR)];
+    pub fn plant<'a>(self, callers: &'a [SimulatedCaller], prng: &mut UsagePrng) -> PlantedAbuse<'a> {
+        let clean = &callers[prng.index_in(0..REGULAR)];
         let mut peaks: Vec<u64> =
             clean.series[1][..SCORED.start].chunks(24).filter_map(|day| day.iter().copied().max()).collect();
         peaks.sort_unstable();
@@ -151,7 +151,7 @@ impl Abuse {
             Abuse::Probing => (0, 1),
         };
         abused.series.resize(clean.series.len().max(series + 1), vec![0; DAYS * 24]);
-        let start = dice.among(SCORED.start..SCORED.end - length);
+        let start = prng.index_in(SCORED.start..SCORED.end - length);
         for count in &mut abused.series[series][start..start + length] {
             *count = match self {
                 Abuse::Bulk(times) => (*count).max(times * usual),
@@ -160,6 +160,6 @@ impl Abuse {
                 Abuse::Probing => *count + 300,
             };
         }
-        Planted { clean, abused, series, hours: start..start + length }
+        PlantedAbuse { clean, abused, series, hours: start..start + length }
     }
 }

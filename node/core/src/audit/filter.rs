@@ -39,25 +39,25 @@ impl RecordFilter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::audit::OutcomeWord;
+    use crate::audit::OutcomeCode;
     use crate::error::{InvalidRequestKind, UnavailableKind};
     use crate::name::NodeId;
 
-    fn record() -> AuditRecord {
+    fn sample_record() -> AuditRecord {
         let tag = |byte| Some(ResourceTag { key: 1, tag: [byte; 32] });
         AuditRecord {
             caller: Some("spiffe://acme.example/claviger/service/app".parse().unwrap()),
             operation: Some(Operation::Decrypt),
             resource: tag(1),
             destination: tag(2),
-            ..AuditRecord::bare(NodeId(1), UnixMs(10), OutcomeWord::Denied)
+            ..AuditRecord::new(NodeId(1), UnixMs(10), OutcomeCode::Denied)
         }
     }
 
     #[test]
-    fn a_record_matches_if_it_says_all_that_is_asked_for() {
+    fn filter_matches_only_if_all_conditions_hold() {
         let tags = |byte| Some(BTreeSet::from([ResourceTag { key: 1, tag: [byte; 32] }]));
-        let (any, caller) = (RecordFilter::default(), record().caller);
+        let (any, caller) = (RecordFilter::default(), sample_record().caller);
         let matching = [
             RecordFilter { since: Some(UnixMs(10)), until: Some(UnixMs(11)), refused: true, ..any.clone() },
             RecordFilter { tags: tags(1), caller, ..any.clone() },
@@ -70,17 +70,18 @@ mod tests {
             RecordFilter { caller: "spiffe://acme.example/claviger/service/other".parse().ok(), ..any.clone() },
             RecordFilter { operations: vec![Operation::Encrypt], ..any.clone() },
         ];
-        assert!(matching.iter().all(|filter| filter.matches(&record())));
-        assert!(others.iter().all(|filter| !filter.matches(&record())));
+        assert!(matching.iter().all(|filter| filter.matches(&sample_record())));
+        assert!(others.iter().all(|filter| !filter.matches(&sample_record())));
     }
 
     #[test]
-    fn a_call_that_may_be_repeated_was_not_refused() {
+    fn refused_filter_excludes_retryable_failures() {
         let refused = |outcome| {
-            RecordFilter { refused: true, ..RecordFilter::default() }.matches(&AuditRecord { outcome, ..record() })
+            RecordFilter { refused: true, ..RecordFilter::default() }
+                .matches(&AuditRecord { outcome, ..sample_record() })
         };
-        let refusal = OutcomeWord::Refused(InvalidRequestKind::Disabled);
-        assert!(refused(refusal) && refused(OutcomeWord::Unauthenticated));
-        assert!(!refused(OutcomeWord::Ok) && !refused(OutcomeWord::Unavailable(UnavailableKind::Deadline)));
+        let refusal = OutcomeCode::Refused(InvalidRequestKind::Disabled);
+        assert!(refused(refusal) && refused(OutcomeCode::Unauthenticated));
+        assert!(!refused(OutcomeCode::Ok) && !refused(OutcomeCode::Unavailable(UnavailableKind::Deadline)));
     }
 }

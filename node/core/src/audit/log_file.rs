@@ -5,7 +5,7 @@
 //! hash of the audit record before, body). Signed heads do not change the hash that the next audit record is chained
 //! to. The complement distinguishes a changed length from a frame that a crash cut off.
 
-use super::{AuditRecord, PAGE_BYTES_MAX};
+use super::{AUDIT_RECORD_BYTES_MAX, AuditRecord};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::{self, SigningKey};
 use crate::name::{Digest, Lineage, NodeId, Signature, VerifyingKey};
@@ -16,32 +16,34 @@ const FRAME_DOMAIN: &[u8] = b"claviger/v1/book\0";
 const HEAD_DOMAIN: &[u8] = b"claviger/v1/head\0";
 
 /// Initial buffer for an audit record, in bytes: enough for a call about one key.
-const PAGE_BYTES: usize = 384;
+const RECORD_BYTES_INITIAL: usize = 384;
 /// Longest body of a frame, in bytes.
-pub(super) const BODY_BYTES_MAX: usize = PAGE_BYTES_MAX;
+pub(super) const BODY_BYTES_MAX: usize = AUDIT_RECORD_BYTES_MAX;
 /// Kind, length and the length's complement, in bytes.
-pub(super) const FRAME_HEAD_BYTES: usize = 9;
+pub(super) const FRAME_HEADER_BYTES: usize = 9;
 /// The hash after the body, in bytes.
 pub(super) const FRAME_HASH_BYTES: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum FrameKind {
+pub(super) enum AuditFrameKind {
     /// A [`Position`]. Every file begins with it.
     Start = 1,
-    Page = 2,
+    Record = 2,
     Head = 3,
 }
 
-impl FrameKind {
-    pub fn from_u8(byte: u8) -> Option<FrameKind> {
-        [FrameKind::Start, FrameKind::Page, FrameKind::Head].into_iter().find(|kind| *kind as u8 == byte)
+impl AuditFrameKind {
+    pub fn from_u8(byte: u8) -> Option<AuditFrameKind> {
+        [AuditFrameKind::Start, AuditFrameKind::Record, AuditFrameKind::Head]
+            .into_iter()
+            .find(|kind| *kind as u8 == byte)
     }
 }
 
 /// The end of an audit log: where the next record goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Position {
+pub struct AuditLogPosition {
     pub node: NodeId,
     /// None until the node has joined a cluster.
     pub lineage: Option<Lineage>,
@@ -50,13 +52,13 @@ pub struct Position {
     pub hash: Digest,
 }
 
-impl Position {
+impl AuditLogPosition {
     pub fn first(node: NodeId, lineage: Option<Lineage>) -> Self {
-        Position { node, lineage, next: 1, hash: Digest([0; 32]) }
+        AuditLogPosition { node, lineage, next: 1, hash: Digest([0; 32]) }
     }
 }
 
-impl Canonical for Position {
+impl Canonical for AuditLogPosition {
     fn write(&self, w: &mut Writer) {
         w.u16(FORMAT).u64(self.node.0).option(self.lineage.as_ref()).u64(self.next).raw(&self.hash.0);
     }
@@ -64,13 +66,13 @@ impl Canonical for Position {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        Ok(Position { node: NodeId::read(r)?, lineage: r.option()?, next: r.u64()?, hash: Digest::read(r)? })
+        Ok(AuditLogPosition { node: NodeId::read(r)?, lineage: r.option()?, next: r.u64()?, hash: Digest::read(r)? })
     }
 }
 
 /// The state of a node's audit log at one time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct AuditLogHead {
     pub node: NodeId,
     /// None until the node has joined a cluster.
     pub lineage: Option<Lineage>,
@@ -82,7 +84,7 @@ pub struct Head {
     pub time: UnixMs,
 }
 
-impl Head {
+impl AuditLogHead {
     pub fn signed_bytes(&self) -> Vec<u8> {
         let mut w = Writer::default();
         w.raw(HEAD_DOMAIN);
@@ -91,7 +93,7 @@ impl Head {
     }
 }
 
-impl Canonical for Head {
+impl Canonical for AuditLogHead {
     fn write(&self, w: &mut Writer) {
         w.u16(FORMAT).u64(self.node.0).option(self.lineage.as_ref());
         w.u64(self.number).raw(&self.hash.0).u64(self.time.0);
@@ -100,7 +102,7 @@ impl Canonical for Head {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        Ok(Head {
+        Ok(AuditLogHead {
             node: NodeId::read(r)?,
             lineage: r.option()?,
             number: r.u64()?,
@@ -114,7 +116,7 @@ impl Canonical for Head {
 /// ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SignedHead {
-    pub head: Head,
+    pub head: AuditLogHead,
     /// Ed25519 over [`Head::signed_bytes`].
     pub signature: Signature,
 }
@@ -131,56 +133,56 @@ impl Canonical for SignedHead {
         self.signature.write(w);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(SignedHead { head: Head::read(r)?, signature: Signature::read(r)? })
+        Ok(SignedHead { head: AuditLogHead::read(r)?, signature: Signature::read(r)? })
     }
 }
 
 /// Encodes frames for an audit log, and keeps the position. The caller writes the bytes.
 #[derive(Clone, Debug)]
 pub struct AuditLogWriter {
-    at: Position,
+    position: AuditLogPosition,
 }
 
 impl AuditLogWriter {
     /// Begins the first or the next file: appends its start frame to `out`.
-    pub fn begin(at: Position, out: &mut Vec<u8>) -> Self {
-        frame(FrameKind::Start, &at.hash, &at.to_bytes(), out);
-        AuditLogWriter { at }
+    pub fn begin_file(position: AuditLogPosition, out: &mut Vec<u8>) -> Self {
+        append_frame(AuditFrameKind::Start, &position.hash, &position.to_bytes(), out);
+        AuditLogWriter { position }
     }
 
     /// Continues a file that was read to its end. A torn file must be cut to its whole frames first.
-    pub fn resume(at: Position) -> Self {
-        AuditLogWriter { at }
+    pub fn resume(position: AuditLogPosition) -> Self {
+        AuditLogWriter { position }
     }
 
     /// Sets the number of the audit record, and appends it to `out`.
-    pub fn append(&mut self, page: &mut AuditRecord, out: &mut Vec<u8>) {
-        page.number = self.at.next;
-        let mut body = Writer::with_room(PAGE_BYTES);
-        page.write(&mut body);
-        self.at.hash = frame(FrameKind::Page, &self.at.hash, body.as_slice(), out);
-        self.at.next += 1;
+    pub fn append(&mut self, record: &mut AuditRecord, out: &mut Vec<u8>) {
+        record.number = self.position.next;
+        let mut body = Writer::with_capacity(RECORD_BYTES_INITIAL);
+        record.write(&mut body);
+        self.position.hash = append_frame(AuditFrameKind::Record, &self.position.hash, body.as_slice(), out);
+        self.position.next += 1;
     }
 
     /// Signs the current position, and appends the signed head to `out`.
-    pub fn sign(&self, key: &SigningKey, time: UnixMs, out: &mut Vec<u8>) -> SignedHead {
-        let Position { node, lineage, next, hash } = self.at;
-        let head = Head { node, lineage, number: next - 1, hash, time };
+    pub fn append_signed_head(&self, key: &SigningKey, time: UnixMs, out: &mut Vec<u8>) -> SignedHead {
+        let AuditLogPosition { node, lineage, next, hash } = self.position;
+        let head = AuditLogHead { node, lineage, number: next - 1, hash, time };
         let signed = SignedHead { signature: crypto::sign(key, &head.signed_bytes()), head };
-        frame(FrameKind::Head, &hash, &signed.to_bytes(), out);
+        append_frame(AuditFrameKind::Head, &hash, &signed.to_bytes(), out);
         signed
     }
 
     /// The next file begins at this position.
-    pub fn position(&self) -> &Position {
-        &self.at
+    pub fn position(&self) -> &AuditLogPosition {
+        &self.position
     }
 }
 
-fn frame(kind: FrameKind, before: &Digest, body: &[u8], out: &mut Vec<u8>) -> Digest {
+fn append_frame(kind: AuditFrameKind, previous_hash: &Digest, body: &[u8], out: &mut Vec<u8>) -> Digest {
     assert!(body.len() <= BODY_BYTES_MAX, "pages and heads are bounded by their fields");
     let length = u32::try_from(body.len()).expect("a body is bounded");
-    let hash = frame_hash(kind, before, body);
+    let hash = frame_hash(kind, previous_hash, body);
     out.push(kind as u8);
     out.extend_from_slice(&length.to_be_bytes());
     out.extend_from_slice(&(!length).to_be_bytes());
@@ -189,6 +191,6 @@ fn frame(kind: FrameKind, before: &Digest, body: &[u8], out: &mut Vec<u8>) -> Di
     hash
 }
 
-pub(super) fn frame_hash(kind: FrameKind, before: &Digest, body: &[u8]) -> Digest {
-    crypto::sha256(&[FRAME_DOMAIN, &[kind as u8], &before.0, body])
+pub(super) fn frame_hash(kind: AuditFrameKind, previous_hash: &Digest, body: &[u8]) -> Digest {
+    crypto::sha256(&[FRAME_DOMAIN, &[kind as u8], &previous_hash.0, body])
 }

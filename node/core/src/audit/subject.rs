@@ -1,126 +1,129 @@
 //! Texts for the subjects of audit records other than keys. An audit record has only the tag of the text. Never change
 //! these texts: a search in old logs looks for their tags.
 
-use crate::decide::{Role, UpdateKeyRequest, UpdateTenantRequest};
+use crate::decide::{CallerRoles, UpdateKeyRequest, UpdateTenantRequest};
 use crate::key::{DAY_MS, VERSIONS_MAX};
 use crate::name::{KeyHash, NodeId};
-use crate::policy::{KeyGrant, RoleKind, Use};
+use crate::policy::{GrantUse, KeyGrant, RoleKind};
 use std::fmt::Display;
 
 const NUMBER_MAX: u64 = VERSIONS_MAX as u64;
 const VERBS: [&str; 2] = ["gave", "took"];
 /// Rights are recorded in pairs, so that a search has few texts to try.
-const PAIRS: [&[Use]; 5] = [
-    &[Use::Encrypt, Use::Decrypt],
-    &[Use::Sign, Use::Verify],
-    &[Use::Manage],
-    &[Use::CreateObjects, Use::UseObjects],
-    &[Use::ExportObjects, Use::DestroyObjects],
+const PAIRS: [&[GrantUse]; 5] = [
+    &[GrantUse::Encrypt, GrantUse::Decrypt],
+    &[GrantUse::Sign, GrantUse::Verify],
+    &[GrantUse::Manage],
+    &[GrantUse::CreateObjects, GrantUse::UseObjects],
+    &[GrantUse::ExportObjects, GrantUse::DestroyObjects],
 ];
 const KEY_USES: &[&str] = &["encrypt", "decrypt", "encrypt,decrypt", "sign", "verify", "sign,verify", "manage"];
 const OBJECT_USES: &[&str] = &["create", "use", "create,use", "export", "destroy", "export,destroy"];
 
-pub fn node(node: NodeId) -> String {
+pub fn for_node(node: NodeId) -> String {
     format!("node {node}")
 }
 
 /// All certificates with that public key.
-pub fn certificate(key: &KeyHash) -> String {
+pub fn for_certificate(key: &KeyHash) -> String {
     format!("certificate {key}")
 }
 
 /// One version of a key, or all of them.
-pub fn version(number: Option<u32>) -> String {
+pub fn for_version(number: Option<u32>) -> String {
     number.map_or_else(|| "all versions".to_owned(), |number| format!("version {number}"))
 }
 
 /// What an update of a key sets, one text for each field.
-pub fn key_settings(update: &UpdateKeyRequest) -> Vec<String> {
+pub fn for_key_update(update: &UpdateKeyRequest) -> Vec<String> {
     let labels = update.labels.as_ref().map(|_| "set labels".to_owned());
-    let lowest = update.min_decrypt.map(|number| setting("min_decrypt_version", Some(number.into())));
-    let period = update.rotation_period_ms.map(|ms| days("rotation_period", ms));
+    let lowest = update.min_decrypt.map(|number| setting_text("min_decrypt_version", Some(number.into())));
+    let period = update.rotation_period_ms.map(|ms| days_setting_text("rotation_period", ms));
     let protection = update.protected.map(|on| format!("set deletion_protected {on}"));
     let next = update.next_rotation.map(|_| "set next_rotation_time".to_owned());
     [labels, lowest, period, next, protection].into_iter().flatten().collect()
 }
 
 /// Like [`for_key_update`], for a tenant.
-pub fn tenant_settings(update: &UpdateTenantRequest) -> Vec<String> {
-    let period = update.rotation_period_ms.map(|ms| days("rotation_period", ms));
-    let wait = update.destroy_wait_ms.map(|ms| days("destroy_scheduled_duration", ms));
-    let quota = update.keys_max.map(|most| setting("keys_max", Some(most.into())));
+pub fn for_tenant_update(update: &UpdateTenantRequest) -> Vec<String> {
+    let period = update.rotation_period_ms.map(|ms| days_setting_text("rotation_period", ms));
+    let wait = update.destroy_wait_ms.map(|ms| days_setting_text("destroy_scheduled_duration", ms));
+    let quota = update.keys_max.map(|most| setting_text("keys_max", Some(most.into())));
     [period, wait, quota].into_iter().flatten().collect()
 }
 
 /// Every text that [`for_key_update`] and [`for_tenant_update`] can return.
-pub fn settings() -> impl Iterator<Item = String> {
+pub fn all_setting_texts() -> impl Iterator<Item = String> {
     let plain = ["set labels", "set next_rotation_time", "set deletion_protected true", "set deletion_protected false"]
         .map(str::to_owned);
-    let numbers = |field| (0..=NUMBER_MAX).map(Some).chain([None]).map(move |number| setting(field, number));
+    let numbers = |field| (0..=NUMBER_MAX).map(Some).chain([None]).map(move |number| setting_text(field, number));
     let fields = ["min_decrypt_version", "rotation_period_days", "destroy_scheduled_duration_days", "keys_max"];
     plain.into_iter().chain(fields.into_iter().flat_map(numbers))
 }
 
-fn days(field: &str, ms: u64) -> String {
-    setting(&format!("{field}_days"), ms.is_multiple_of(DAY_MS).then_some(ms / DAY_MS))
+fn days_setting_text(field: &str, ms: u64) -> String {
+    setting_text(&format!("{field}_days"), ms.is_multiple_of(DAY_MS).then_some(ms / DAY_MS))
 }
 
 /// A search must try each text, so only small whole numbers are named.
-fn setting(field: &str, number: Option<u64>) -> String {
+fn setting_text(field: &str, number: Option<u64>) -> String {
     number
         .filter(|number| *number <= NUMBER_MAX)
         .map_or_else(|| format!("set {field}"), |number| format!("set {field} {number}"))
 }
 
-pub fn keys_of(tenant: impl Display) -> String {
+pub fn for_tenant_keys(tenant: impl Display) -> String {
     format!("tenants/{tenant}/keys/*")
 }
 
-pub fn objects_of(tenant: impl Display) -> String {
+pub fn for_tenant_objects(tenant: impl Display) -> String {
     format!("tenants/{tenant}/objects/*")
 }
 
-pub fn granted(grant: &KeyGrant) -> String {
+pub fn for_grant_scope(grant: &KeyGrant) -> String {
     if grant.is_for_objects() {
-        return objects_of(&grant.tenant);
+        return for_tenant_objects(&grant.tenant);
     }
-    grant.key.as_ref().map_or_else(|| keys_of(&grant.tenant), |key| format!("tenants/{}/keys/{key}", grant.tenant))
+    grant
+        .key
+        .as_ref()
+        .map_or_else(|| for_tenant_keys(&grant.tenant), |key| format!("tenants/{}/keys/{key}", grant.tenant))
 }
 
 /// Every text about a right to use `key`, which may also be a pattern from [`for_tenant_keys`] or
 /// [`for_tenant_objects`].
-pub fn rights_to(key: &str) -> impl Iterator<Item = String> {
+pub fn all_key_right_texts(key: &str) -> impl Iterator<Item = String> {
     let all = if key.ends_with("/objects/*") { OBJECT_USES } else { KEY_USES };
     VERBS.iter().flat_map(move |verb| all.iter().map(move |uses| format!("{verb} {uses} {key}")))
 }
 
-pub fn roles() -> impl Iterator<Item = String> {
-    VERBS.iter().flat_map(|verb| RoleKind::ALL.iter().map(move |kind| format!("{verb} {}", kind.word())))
+pub fn all_role_texts() -> impl Iterator<Item = String> {
+    VERBS.iter().flat_map(|verb| RoleKind::ALL.iter().map(move |kind| format!("{verb} {}", kind.as_str())))
 }
 
 /// The rights that a caller gained and lost, each as text: `gave auditor`, `took decrypt tenants/acme/keys/invoices`.
-pub fn changed_rights(before: Option<&Role>, after: Option<&Role>) -> Vec<String> {
+pub fn changed_rights(before: Option<&CallerRoles>, after: Option<&CallerRoles>) -> Vec<String> {
     let [gave, took] = VERBS;
-    [gained(before, after, gave), gained(after, before, took)].concat()
+    [added_rights(before, after, gave), added_rights(after, before, took)].concat()
 }
 
 /// The rights that are in `after`, but not in `before`.
-fn gained(before: Option<&Role>, after: Option<&Role>, verb: &str) -> Vec<String> {
+fn added_rights(before: Option<&CallerRoles>, after: Option<&CallerRoles>, verb: &str) -> Vec<String> {
     let Some(after) = after else { return Vec::new() };
     let kinds = after.kinds.iter().filter(|kind| *kind != RoleKind::KeyUser);
-    let new = kinds.filter(|kind| before.is_none_or(|role| !role.kinds.has(*kind)));
-    let mut rights: Vec<String> = new.map(|kind| format!("{verb} {}", kind.word())).collect();
+    let new = kinds.filter(|kind| before.is_none_or(|role| !role.kinds.contains(*kind)));
+    let mut rights: Vec<String> = new.map(|kind| format!("{verb} {}", kind.as_str())).collect();
     for grant in &after.grants {
         let known = before.and_then(|role| {
             role.grants.iter().find(|old| {
                 old.tenant == grant.tenant && old.key == grant.key && old.is_for_objects() == grant.is_for_objects()
             })
         });
-        let is_new = |usage: &Use| grant.allows(*usage) && !known.is_some_and(|old| old.allows(*usage));
+        let is_new = |usage: &GrantUse| grant.allows(*usage) && !known.is_some_and(|old| old.allows(*usage));
         for pair in PAIRS {
-            let uses: Vec<&str> = pair.iter().copied().filter(is_new).map(Use::word).collect();
+            let uses: Vec<&str> = pair.iter().copied().filter(is_new).map(GrantUse::as_str).collect();
             if !uses.is_empty() {
-                rights.push(format!("{verb} {} {}", uses.join(","), granted(grant)));
+                rights.push(format!("{verb} {} {}", uses.join(","), for_grant_scope(grant)));
             }
         }
     }
@@ -133,33 +136,34 @@ mod tests {
     use crate::policy::RoleSet;
     use crate::policy::UseSet;
 
-    fn role(kinds: &[RoleKind], grants: &[(&str, bool, bool)]) -> Role {
+    fn role(kinds: &[RoleKind], grants: &[(&str, bool, bool)]) -> CallerRoles {
         let grant = |(key, encrypt, decrypt): &(&str, bool, bool)| KeyGrant {
             tenant: "acme".parse().unwrap(),
             key: (*key != "*").then(|| key.parse().unwrap()),
-            uses: UseSet::ciphers(*encrypt, *decrypt),
+            uses: UseSet::from_encrypt_decrypt(*encrypt, *decrypt),
         };
         let identity = "spiffe://acme.example/claviger/service/app".parse().unwrap();
-        Role { identity, kinds: RoleSet::of(kinds), grants: grants.iter().map(grant).collect() }
+        CallerRoles { identity, kinds: RoleSet::from_kinds(kinds), grants: grants.iter().map(grant).collect() }
     }
 
     #[test]
-    fn a_change_of_rights_is_told_one_by_one() {
+    fn changed_rights_lists_each_right_gained_or_lost() {
         let before = role(&[RoleKind::Custodian, RoleKind::KeyUser], &[("a", true, false), ("b", true, true)]);
         let after = role(&[RoleKind::Auditor, RoleKind::KeyUser], &[("a", true, true), ("*", true, true)]);
-        let told = [
+        let expected = [
             "gave auditor",
             "gave decrypt tenants/acme/keys/a",
             "gave encrypt,decrypt tenants/acme/keys/*",
             "took custodian",
             "took encrypt,decrypt tenants/acme/keys/b",
         ];
-        assert_eq!(changed_rights(Some(&before), Some(&after)), told);
+        assert_eq!(changed_rights(Some(&before), Some(&after)), expected);
         assert_eq!(changed_rights(Some(&after), Some(&after)), Vec::<String>::new());
         assert_eq!(changed_rights(Some(&after), None).len(), 3);
         let known = |text: &String| {
             let keys = ["a", "b", "*"].map(|key| format!("tenants/acme/keys/{key}"));
-            roles().any(|right| right == *text) || keys.iter().any(|key| rights_to(key).any(|right| right == *text))
+            all_role_texts().any(|right| right == *text)
+                || keys.iter().any(|key| all_key_right_texts(key).any(|right| right == *text))
         };
         assert!(changed_rights(Some(&before), Some(&after)).iter().all(known), "each can be found by its tag");
     }

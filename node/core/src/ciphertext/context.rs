@@ -10,48 +10,48 @@ pub const CONTEXT_BYTES_MAX: usize = 8_192;
 
 /// Why a context is invalid. Contains no input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BadContext {
+pub enum ContextError {
     TooMany,
     TooLong,
     /// The same name occurs twice.
     Duplicate,
 }
 
-impl fmt::Display for BadContext {
+impl fmt::Display for ContextError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BadContext::TooMany => write!(f, "a context has at most {CONTEXT_PAIRS_MAX} pairs"),
-            BadContext::TooLong => write!(f, "a context has at most {CONTEXT_BYTES_MAX} bytes in names and values"),
-            BadContext::Duplicate => f.write_str("the context has the same name twice"),
+            ContextError::TooMany => write!(f, "a context has at most {CONTEXT_PAIRS_MAX} pairs"),
+            ContextError::TooLong => write!(f, "a context has at most {CONTEXT_BYTES_MAX} bytes in names and values"),
+            ContextError::Duplicate => f.write_str("the context has the same name twice"),
         }
     }
 }
 
-impl std::error::Error for BadContext {}
+impl std::error::Error for ContextError {}
 
 /// A context in canonical form: u32 count, then LP(name) LP(value) sorted by the bytes of the names, UTF-8 as given.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Context(Cow<'static, [u8]>);
+pub struct EncryptionContext(Cow<'static, [u8]>);
 
-impl Context {
+impl EncryptionContext {
     pub fn empty() -> Self {
-        Context(Cow::Borrowed(&[0; 4]))
+        EncryptionContext(Cow::Borrowed(&[0; 4]))
     }
 
     /// Accepts pairs in any order.
-    pub fn new<N: AsRef<str>, V: AsRef<str>>(pairs: &[(N, V)]) -> Result<Self, BadContext> {
+    pub fn new<N: AsRef<str>, V: AsRef<str>>(pairs: &[(N, V)]) -> Result<Self, ContextError> {
         if pairs.len() > CONTEXT_PAIRS_MAX {
-            return Err(BadContext::TooMany);
+            return Err(ContextError::TooMany);
         }
         let mut sorted: Vec<(&str, &str)> = pairs.iter().map(|(n, v)| (n.as_ref(), v.as_ref())).collect();
         if sorted.iter().map(|(n, v)| n.len() + v.len()).sum::<usize>() > CONTEXT_BYTES_MAX {
-            return Err(BadContext::TooLong);
+            return Err(ContextError::TooLong);
         }
         sorted.sort_unstable();
         if sorted.windows(2).any(|w| w[0].0 == w[1].0) {
-            return Err(BadContext::Duplicate);
+            return Err(ContextError::Duplicate);
         }
-        Ok(if sorted.is_empty() { Context::empty() } else { Context(encode(&sorted).into()) })
+        Ok(if sorted.is_empty() { EncryptionContext::empty() } else { EncryptionContext(encode_pairs(&sorted).into()) })
     }
 
     /// Length of the canonical form.
@@ -65,11 +65,11 @@ impl Context {
     }
 }
 
-fn encode(sorted: &[(&str, &str)]) -> Vec<u8> {
+fn encode_pairs(sorted: &[(&str, &str)]) -> Vec<u8> {
     let mut w = Writer::default();
     w.u32(u32::try_from(sorted.len()).expect("64 pairs at most"));
     for (name, value) in sorted {
-        w.lp(name.as_bytes()).lp(value.as_bytes());
+        w.len_prefixed(name.as_bytes()).len_prefixed(value.as_bytes());
     }
     w.into_bytes()
 }

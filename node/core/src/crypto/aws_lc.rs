@@ -1,6 +1,6 @@
 //! The algorithms on aws-lc-rs, which nodes use.
 
-use super::{Algorithms, TAG_BYTES, signing::canonical_point};
+use super::{Algorithms, TAG_BYTES, signing::is_canonical_point};
 use crate::secret::{Secret32, SecretBytes};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
@@ -8,9 +8,9 @@ use aws_lc_rs::{digest, hkdf, hmac};
 
 pub static AWS_LC: Algorithms = Algorithms {
     name: "aws-lc-rs",
-    aead_seal: |key, nonce, aad, in_out| AeadKey::of(key).seal_in_place(nonce, aad, in_out),
-    aead_open: |key, nonce, aad, sealed| AeadKey::of(key).open(nonce, aad, sealed),
-    ed25519_public: |seed| public(&key_pair(seed)),
+    aead_seal: |key, nonce, aad, in_out| AeadKey::from_bytes(key).seal_in_place(nonce, aad, in_out),
+    aead_open: |key, nonce, aad, sealed| AeadKey::from_bytes(key).open(nonce, aad, sealed),
+    ed25519_public: |seed| public_key(&key_pair(seed)),
     ed25519_sign: |seed, message| sign(&key_pair(seed), message),
     ed25519_verify: verify,
     hmac_sha256,
@@ -23,10 +23,10 @@ pub struct AeadKey(LessSafeKey);
 
 impl AeadKey {
     pub fn new(key: &Secret32) -> Self {
-        AeadKey::of(key.expose())
+        AeadKey::from_bytes(key.expose())
     }
 
-    fn of(key: &[u8; 32]) -> Self {
+    fn from_bytes(key: &[u8; 32]) -> Self {
         AeadKey(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("an AES-256 key has 32 bytes")))
     }
 
@@ -46,7 +46,7 @@ impl AeadKey {
         let mut plaintext = vec![0; ciphertext.len()];
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let opened = self.0.open_separate_gather(nonce, Aad::from(aad), ciphertext, tag, &mut plaintext);
-        let plaintext = SecretBytes::take(plaintext);
+        let plaintext = SecretBytes::from_vec(plaintext);
         opened.ok().map(|()| plaintext)
     }
 }
@@ -56,7 +56,7 @@ pub(super) fn key_pair(seed: &[u8; 32]) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(seed).expect("an Ed25519 seed is any 32 bytes")
 }
 
-pub(super) fn public(pair: &Ed25519KeyPair) -> [u8; 32] {
+pub(super) fn public_key(pair: &Ed25519KeyPair) -> [u8; 32] {
     pair.public_key().as_ref().try_into().expect("an Ed25519 public key has 32 bytes")
 }
 
@@ -65,7 +65,7 @@ pub(super) fn sign(pair: &Ed25519KeyPair, message: &[u8]) -> [u8; 64] {
 }
 
 fn verify(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
-    let strict = canonical_point(key) && signature.first_chunk().is_some_and(canonical_point);
+    let strict = is_canonical_point(key) && signature.first_chunk().is_some_and(is_canonical_point);
     strict && UnparsedPublicKey::new(&ED25519, key).verify(message, signature).is_ok()
 }
 
@@ -83,14 +83,14 @@ fn sha256(parts: &[&[u8]]) -> [u8; 32] {
 
 fn hkdf_expand(key: &[u8; 32], info: &[&[u8]], out: &mut [u8]) {
     let key = hkdf::Prk::new_less_safe(hkdf::HKDF_SHA256, key);
-    let okm = key.expand(info, Width(out.len())).expect("at most 8,160 bytes are asked for");
+    let okm = key.expand(info, OutputLength(out.len())).expect("at most 8,160 bytes are asked for");
     okm.fill(out).expect("the width is that of the buffer");
 }
 
 /// Output length of HKDF-Expand, in bytes.
-struct Width(usize);
+struct OutputLength(usize);
 
-impl hkdf::KeyType for Width {
+impl hkdf::KeyType for OutputLength {
     fn len(&self) -> usize {
         self.0
     }

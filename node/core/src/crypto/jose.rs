@@ -1,7 +1,7 @@
 //! Public keys and signatures in the forms of JSON Web Tokens (RFC 7517, RFC 7518).
 
-use super::key_encoding::pair;
-use crate::algorithm::{Algorithm, Curve, Family, Hash, RsaScheme};
+use super::key_encoding::decode_pair;
+use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, RsaScheme};
 use crate::name::KeyName;
 use data_encoding::BASE64URL_NOPAD;
 use pkcs8::SubjectPublicKeyInfoRef;
@@ -9,7 +9,7 @@ use pkcs8::der::Decode;
 use pkcs8::der::asn1::UintRef;
 
 /// A SubjectPublicKeyInfo as a JSON Web Key (RFC 7518 §6, RFC 8037 §2). None for algorithms that have no such form.
-pub fn jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) -> Option<String> {
+pub fn to_jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) -> Option<String> {
     let raw = SubjectPublicKeyInfoRef::from_der(der).ok()?.subject_public_key.raw_bytes();
     let text = |bytes: &[u8]| BASE64URL_NOPAD.encode(bytes);
     let mut members: Vec<(&str, String)> = match algorithm.family() {
@@ -21,7 +21,7 @@ pub fn jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) -> Op
             vec![("kty", "EC".into()), ("crv", curve.into()), ("x", text(x)), ("y", text(y))]
         }
         Family::Rsa(..) => {
-            let [n, e] = pair::<UintRef<'_>>(raw).ok()?.map(|number| text(number.as_bytes()));
+            let [n, e] = decode_pair::<UintRef<'_>>(raw).ok()?.map(|number| text(number.as_bytes()));
             vec![("kty", "RSA".into()), ("n", n), ("e", e)]
         }
         Family::Aes | Family::Hmac(_) | Family::MlDsa(_) | Family::MlKem768 | Family::MlKem1024 | Family::XWing => {
@@ -29,7 +29,7 @@ pub fn jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) -> Op
         }
     };
     members.push(("kid", format!("{name}/versions/{version}")));
-    if let Some(alg) = jws_name(algorithm.family()) {
+    if let Some(alg) = jws_algorithm_name(algorithm.family()) {
         members.extend([("alg", alg.into()), ("use", "sig".into())]);
     }
     // Neither names of keys nor Base64 hold a character that JSON must escape.
@@ -37,15 +37,15 @@ pub fn jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) -> Op
     Some(format!("{{{}}}", members.join(",")))
 }
 
-fn jws_name(family: Family) -> Option<&'static str> {
+fn jws_algorithm_name(family: Family) -> Option<&'static str> {
     Some(match family {
         Family::Ed25519 => "EdDSA",
         Family::Ecdsa(Curve::P256) => "ES256",
         Family::Ecdsa(Curve::P384) => "ES384",
-        Family::Rsa(RsaScheme::Pss, _, Hash::Sha256) => "PS256",
-        Family::Rsa(RsaScheme::Pss, _, Hash::Sha512) => "PS512",
-        Family::Rsa(RsaScheme::Pkcs1, _, Hash::Sha256) => "RS256",
-        Family::Rsa(RsaScheme::Pkcs1, _, Hash::Sha512) => "RS512",
+        Family::Rsa(RsaScheme::Pss, _, HashAlgorithm::Sha256) => "PS256",
+        Family::Rsa(RsaScheme::Pss, _, HashAlgorithm::Sha512) => "PS512",
+        Family::Rsa(RsaScheme::Pkcs1, _, HashAlgorithm::Sha256) => "RS256",
+        Family::Rsa(RsaScheme::Pkcs1, _, HashAlgorithm::Sha512) => "RS512",
         _ => return None,
     })
 }
@@ -64,7 +64,7 @@ fn scalar_bytes(algorithm: Algorithm) -> Option<usize> {
 pub fn signature_to_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
     let Some(width) = scalar_bytes(algorithm) else { return Some(signature.to_vec()) };
     let mut fixed = Vec::with_capacity(2 * width);
-    for number in pair::<UintRef<'_>>(signature).ok()? {
+    for number in decode_pair::<UintRef<'_>>(signature).ok()? {
         fixed.extend(std::iter::repeat_n(0, width.checked_sub(number.as_bytes().len())?));
         fixed.extend_from_slice(number.as_bytes());
     }
@@ -74,7 +74,7 @@ pub fn signature_to_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8
 /// Converts the ECDSA signature of a JWT to DER. None for every other signature.
 pub fn signature_from_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
     let width = scalar_bytes(algorithm).filter(|width| signature.len() == 2 * width)?;
-    if pair::<UintRef<'_>>(signature).is_ok() {
+    if decode_pair::<UintRef<'_>>(signature).is_ok() {
         return None;
     }
     let mut numbers = Vec::new();
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_and_a_high_number_go_to_jws_and_back() {
+    fn ecdsa_signature_with_short_and_high_scalars_round_trips_through_jws() {
         let algorithm = Algorithm::EcSignP256Sha256;
         let der = [&[0x30, 38, 2, 33, 0][..], &[0xff; 32], &[2, 1, 7]].concat();
         let jws = [&[0xff; 32][..], &[0; 31], &[7]].concat();

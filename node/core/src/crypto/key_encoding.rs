@@ -9,7 +9,7 @@ use pkcs8::der::asn1::{AnyRef, BitStringRef, OctetStringRef, UintRef};
 use pkcs8::der::{Decode, Encode};
 use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef, SubjectPublicKeyInfoRef};
 
-const OTHER_KEY: &str = "does not hold a valid private key of this algorithm in PKCS #8";
+const INVALID_KEY_MESSAGE: &str = "does not hold a valid private key of this algorithm in PKCS #8";
 
 /// The secret to store for an imported key. The error completes a sentence whose subject is the file or field.
 pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes, &'static str> {
@@ -17,32 +17,41 @@ pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes
     match algorithm.family() {
         Family::Aes if bytes.len() != 32 => Err("must hold exactly 32 raw bytes for an AES key"),
         Family::Hmac(_) if !(32..=128).contains(&bytes.len()) => Err("must hold 32 to 128 raw bytes for an HMAC key"),
-        Family::Aes | Family::Hmac(_) => Ok(copy(bytes)),
+        Family::Aes | Family::Hmac(_) => Ok(copy_secret(bytes)),
         Family::Ecdsa(curve) | Family::Ecdh(curve) => {
-            let key = agreement::PrivateKey::from_private_key_der(curve.group(), bytes).map_err(|_| OTHER_KEY)?;
-            let scalar: EcPrivateKeyBin = key.as_be_bytes().map_err(|_| OTHER_KEY)?;
-            Ok(copy(scalar.as_ref()))
+            let key = agreement::PrivateKey::from_private_key_der(curve.agreement_algorithm(), bytes)
+                .map_err(|_| INVALID_KEY_MESSAGE)?;
+            let scalar: EcPrivateKeyBin = key.as_be_bytes().map_err(|_| INVALID_KEY_MESSAGE)?;
+            Ok(copy_secret(scalar.as_ref()))
         }
         Family::Rsa(_, bits, _) => decode_rsa(bits, bytes),
         _ => {
-            let seed = SeedForm::of(algorithm).and_then(|form| form.seed(bytes)).map(copy).ok_or(OTHER_KEY)?;
+            let seed = SeedForm::for_algorithm(algorithm)
+                .and_then(|form| form.extract_seed(bytes))
+                .map(copy_secret)
+                .ok_or(INVALID_KEY_MESSAGE)?;
             let disagree = "is damaged: its seed does not belong to the rest of the key";
-            if halves_agree(algorithm, bytes, &seed).ok_or(OTHER_KEY)? { Ok(seed) } else { Err(disagree) }
+            if seed_matches_rest_of_key(algorithm, bytes, &seed).ok_or(INVALID_KEY_MESSAGE)? {
+                Ok(seed)
+            } else {
+                Err(disagree)
+            }
         }
     }
 }
 
 /// Only the seed is stored. Another tool may have used the public or expanded key in the same file, so both must match
 /// the seed.
-fn halves_agree(algorithm: Algorithm, der: &[u8], seed: &SecretBytes) -> Option<bool> {
+fn seed_matches_rest_of_key(algorithm: Algorithm, der: &[u8], seed: &SecretBytes) -> Option<bool> {
     let info = PrivateKeyInfoRef::from_der(der).ok()?;
-    let expanded = pair::<&OctetStringRef>(info.private_key.as_bytes()).ok().map(|[_, expanded]| expanded.as_bytes());
+    let expanded =
+        decode_pair::<&OctetStringRef>(info.private_key.as_bytes()).ok().map(|[_, expanded]| expanded.as_bytes());
     if info.public_key.is_none() && expanded.is_none() {
         return Some(true);
     }
     let key = super::private::PrivateKey::parse(algorithm, seed)?;
     let public = SubjectPublicKeyInfoRef::from_der(key.public_key()).ok()?.subject_public_key.raw_bytes();
-    let fits = |expanded: &[u8]| match algorithm.family() {
+    let matches_seed = |expanded: &[u8]| match algorithm.family() {
         // Both keys begin with the same rho (FIPS 204 §7.2).
         Family::MlDsa(_) => expanded.get(..32) == public.get(..32),
         // It ends with the public key, its hash, and the second half of the seed (FIPS 203 §6.1).
@@ -52,35 +61,37 @@ fn halves_agree(algorithm: Algorithm, der: &[u8], seed: &SecretBytes) -> Option<
         }
         _ => false,
     };
-    Some(info.public_key.is_none_or(|given| given.raw_bytes() == public) && expanded.is_none_or(fits))
+    Some(info.public_key.is_none_or(|given| given.raw_bytes() == public) && expanded.is_none_or(matches_seed))
 }
 
 /// The reverse of [`decode`]. None if `secret` is not of that algorithm.
 pub fn encode(algorithm: Algorithm, secret: &SecretBytes) -> Option<SecretBytes> {
     match algorithm.family() {
-        Family::Aes | Family::Hmac(_) | Family::Rsa(..) => Some(copy(secret.expose())),
+        Family::Aes | Family::Hmac(_) | Family::Rsa(..) => Some(copy_secret(secret.expose())),
         Family::Ecdsa(curve) | Family::Ecdh(curve) => {
-            let der: Pkcs8V1Der =
-                agreement::PrivateKey::from_private_key(curve.group(), secret.expose()).ok()?.as_der().ok()?;
-            Some(copy(der.as_ref()))
+            let der: Pkcs8V1Der = agreement::PrivateKey::from_private_key(curve.agreement_algorithm(), secret.expose())
+                .ok()?
+                .as_der()
+                .ok()?;
+            Some(copy_secret(der.as_ref()))
         }
         _ => {
-            let form = SeedForm::of(algorithm)?;
-            let inner = SecretBytes::take([form.prefix, secret.expose()].concat());
+            let form = SeedForm::for_algorithm(algorithm)?;
+            let inner = SecretBytes::from_vec([form.prefix, secret.expose()].concat());
             to_der(&PrivateKeyInfoRef::new(form.identifier, OctetStringRef::new(inner.expose()).ok()?))
-                .map(SecretBytes::take)
+                .map(SecretBytes::from_vec)
         }
     }
 }
 
 /// The seed of an Ed25519 key in PKCS #8 (RFC 8410 §7), of version 1 or 2.
 pub fn ed25519_seed(der: &[u8]) -> Option<Secret32> {
-    Secret32::copy_from(SeedForm::of(Algorithm::EcSignEd25519)?.seed(der)?)
+    Secret32::copy_from(SeedForm::for_algorithm(Algorithm::EcSignEd25519)?.extract_seed(der)?)
 }
 
 /// An Ed25519 key in version 1 of PKCS #8.
 pub fn ed25519_pkcs8(seed: &[u8; 32]) -> SecretBytes {
-    encode(Algorithm::EcSignEd25519, &copy(seed)).expect("any 32 bytes are a seed")
+    encode(Algorithm::EcSignEd25519, &copy_secret(seed)).expect("any 32 bytes are a seed")
 }
 
 /// Also takes PKCS #1, which older versions of `openssl genrsa` write.
@@ -90,13 +101,13 @@ fn decode_rsa(bits: usize, bytes: &[u8]) -> Result<SecretBytes, &'static str> {
     if strong_modulus_bits(key.public_key().as_ref())? != bits {
         return Err("holds an RSA key of another length than the algorithm names");
     }
-    let der: Pkcs8V1Der = key.as_der().map_err(|_| OTHER_KEY)?;
-    Ok(copy(der.as_ref()))
+    let der: Pkcs8V1Der = key.as_der().map_err(|_| INVALID_KEY_MESSAGE)?;
+    Ok(copy_secret(der.as_ref()))
 }
 
 /// The length of the modulus in an RSAPublicKey (RFC 8017 §A.1.1). Refuses the small exponents that FIPS 186-5 §5.4 forbids.
 pub(super) fn strong_modulus_bits(public: &[u8]) -> Result<usize, &'static str> {
-    let [modulus, exponent] = pair::<UintRef<'_>>(public).map_err(|_| "does not hold an RSA key")?;
+    let [modulus, exponent] = decode_pair::<UintRef<'_>>(public).map_err(|_| "does not hold an RSA key")?;
     if exponent.as_bytes().len() < 3 {
         return Err("holds an RSA key with a public exponent below 65,537");
     }
@@ -107,7 +118,7 @@ pub(super) fn strong_modulus_bits(public: &[u8]) -> Result<usize, &'static str> 
 /// For the algorithms whose public keys aws-lc-rs does not encode.
 pub(super) fn subject_public_key_info(algorithm: Algorithm, raw: &[u8]) -> Option<Vec<u8>> {
     let subject_public_key = BitStringRef::from_bytes(raw).ok()?;
-    to_der(&SubjectPublicKeyInfoRef { algorithm: SeedForm::of(algorithm)?.identifier, subject_public_key })
+    to_der(&SubjectPublicKeyInfoRef { algorithm: SeedForm::for_algorithm(algorithm)?.identifier, subject_public_key })
 }
 
 /// How PKCS #8 holds a seed.
@@ -119,7 +130,7 @@ struct SeedForm {
 }
 
 impl SeedForm {
-    fn of(algorithm: Algorithm) -> Option<SeedForm> {
+    fn for_algorithm(algorithm: Algorithm) -> Option<SeedForm> {
         let (oid, prefix, seed_bytes): (_, &[u8], _) = match algorithm.family() {
             Family::X25519 => ("1.3.101.110", &[0x04, 32], 32),
             Family::Ed25519 => ("1.3.101.112", &[0x04, 32], 32),
@@ -135,17 +146,17 @@ impl SeedForm {
         Some(SeedForm { identifier, prefix, seed_bytes })
     }
 
-    fn seed<'a>(&self, der: &'a [u8]) -> Option<&'a [u8]> {
+    fn extract_seed<'a>(&self, der: &'a [u8]) -> Option<&'a [u8]> {
         let info = PrivateKeyInfoRef::from_der(der).ok().filter(|info| info.algorithm == self.identifier)?;
         let inner = info.private_key.as_bytes();
         // OpenSSL writes ML-DSA and ML-KEM keys as a sequence of the seed and the expanded key.
-        let of_both = || pair::<&OctetStringRef>(inner).ok().map(|[seed, _]| seed.as_bytes());
-        inner.strip_prefix(self.prefix).or_else(of_both).filter(|seed| seed.len() == self.seed_bytes)
+        let seed_from_pair = || decode_pair::<&OctetStringRef>(inner).ok().map(|[seed, _]| seed.as_bytes());
+        inner.strip_prefix(self.prefix).or_else(seed_from_pair).filter(|seed| seed.len() == self.seed_bytes)
     }
 }
 
 /// Reads a sequence of exactly two values.
-pub(super) fn pair<'a, T: Decode<'a, Error = pkcs8::der::Error>>(der: &'a [u8]) -> pkcs8::der::Result<[T; 2]> {
+pub(super) fn decode_pair<'a, T: Decode<'a, Error = pkcs8::der::Error>>(der: &'a [u8]) -> pkcs8::der::Result<[T; 2]> {
     AnyRef::from_der(der)?.sequence(|reader| Ok([T::decode(reader)?, T::decode(reader)?]))
 }
 
@@ -155,8 +166,8 @@ pub(super) fn to_der(value: &impl Encode) -> Option<Vec<u8>> {
     Some(der)
 }
 
-fn copy(secret: &[u8]) -> SecretBytes {
-    SecretBytes::take(secret.to_vec())
+fn copy_secret(secret: &[u8]) -> SecretBytes {
+    SecretBytes::from_vec(secret.to_vec())
 }
 
 #[cfg(test)]
@@ -164,33 +175,36 @@ mod tests {
     use super::*;
     use crate::crypto::private::PrivateKey;
 
-    fn public(algorithm: Algorithm, seed: &[u8]) -> Vec<u8> {
-        let key = PrivateKey::parse(algorithm, &copy(seed)).unwrap();
+    fn raw_public_key(algorithm: Algorithm, seed: &[u8]) -> Vec<u8> {
+        let key = PrivateKey::parse(algorithm, &copy_secret(seed)).unwrap();
         SubjectPublicKeyInfoRef::from_der(key.public_key()).unwrap().subject_public_key.raw_bytes().to_vec()
     }
 
-    fn imports(algorithm: Algorithm, inner: &[u8], public: Option<&[u8]>) -> bool {
-        let mut info =
-            PrivateKeyInfoRef::new(SeedForm::of(algorithm).unwrap().identifier, OctetStringRef::new(inner).unwrap());
+    fn is_importable(algorithm: Algorithm, inner: &[u8], public: Option<&[u8]>) -> bool {
+        let mut info = PrivateKeyInfoRef::new(
+            SeedForm::for_algorithm(algorithm).unwrap().identifier,
+            OctetStringRef::new(inner).unwrap(),
+        );
         info.public_key = public.map(|public| BitStringRef::from_bytes(public).unwrap());
-        decode(algorithm, &SecretBytes::take(to_der(&info).unwrap())).is_ok()
+        decode(algorithm, &SecretBytes::from_vec(to_der(&info).unwrap())).is_ok()
     }
 
-    fn both(seed: &[u8], expanded: &[u8]) -> Vec<u8> {
+    fn encode_seed_and_expanded_key(seed: &[u8], expanded: &[u8]) -> Vec<u8> {
         let inner = [seed, expanded].map(|half| to_der(&OctetStringRef::new(half).unwrap()).unwrap()).concat();
         to_der(&AnyRef::new(pkcs8::der::Tag::Sequence, &inner).unwrap()).unwrap()
     }
 
     #[test]
-    fn refuses_a_key_whose_halves_disagree() {
+    fn refuses_a_key_whose_seed_does_not_match_its_other_parts() {
         let (ed25519, kem, dsa) = (Algorithm::EcSignEd25519, Algorithm::MlKem768, Algorithm::PqSignMlDsa44);
         for (other_half, good) in [(1, true), (2, false)] {
             let inner = [&[0x04, 32][..], &[1; 32]].concat();
-            assert_eq!(imports(ed25519, &inner, Some(&public(ed25519, &[other_half; 32]))), good);
-            let expanded = [&[0; 1_152][..], &public(kem, &[other_half; 64]), &[0; 32], &[other_half; 32]].concat();
-            assert_eq!(imports(kem, &both(&[1; 64], &expanded), None), good);
-            let expanded = [&public(dsa, &[other_half; 32])[..32], &[0; 2_528]].concat();
-            assert_eq!(imports(dsa, &both(&[1; 32], &expanded), None), good);
+            assert_eq!(is_importable(ed25519, &inner, Some(&raw_public_key(ed25519, &[other_half; 32]))), good);
+            let expanded =
+                [&[0; 1_152][..], &raw_public_key(kem, &[other_half; 64]), &[0; 32], &[other_half; 32]].concat();
+            assert_eq!(is_importable(kem, &encode_seed_and_expanded_key(&[1; 64], &expanded), None), good);
+            let expanded = [&raw_public_key(dsa, &[other_half; 32])[..32], &[0; 2_528]].concat();
+            assert_eq!(is_importable(dsa, &encode_seed_and_expanded_key(&[1; 32], &expanded), None), good);
         }
     }
 }

@@ -33,7 +33,7 @@ impl WrapRecipient {
     pub fn wrap(&self, key: &SecretBytes, one_time: Fresh<32>) -> Result<Vec<u8>, InternalError> {
         let failed = |_| InternalError("a key could not be wrapped");
         let (one_time, public) =
-            (Secret32::of(one_time), OaepPublicEncryptingKey::new(self.0.clone()).map_err(failed)?);
+            (Secret32::from_fresh(one_time), OaepPublicEncryptingKey::new(self.0.clone()).map_err(failed)?);
         let mut wrapped = vec![0; public.ciphertext_size() + key.size_bytes() + KWP_EXTRA_BYTES_MAX];
         let (front, rest) = wrapped.split_at_mut(public.ciphertext_size());
         public.encrypt(&OAEP_SHA256_MGF1SHA256, one_time.expose(), front, None).map_err(failed)?;
@@ -53,5 +53,5 @@ pub fn unwrap(wrapping_key: &PrivateKey, wrapped: &[u8]) -> Option<SecretBytes> 
 pub(super) fn unwrap_kwp(kek: &[u8], wrapped: &[u8]) -> Option<SecretBytes> {
     let mut buffer = Zeroizing::new(vec![0; wrapped.len()]);
     let key = AesKek::new(&AES_256, kek).ok()?.unwrap_with_padding(wrapped, &mut buffer).ok()?;
-    Some(SecretBytes::take(key.to_vec()))
+    Some(SecretBytes::from_vec(key.to_vec()))
 }

@@ -19,7 +19,7 @@ mod wycheproof_tests;
 pub use aws_lc::{AWS_LC, AeadKey};
 pub use rust_crypto::RUST_CRYPTO;
 pub use signing::{
-    SigningKey, sign, sign_as_survivor, sign_batch, sign_header, verify, verify_batch, verify_header, verify_p256,
+    SigningKey, sign, sign_as_survivor, sign_batch, sign_config, verify, verify_batch, verify_config, verify_p256,
 };
 
 use crate::name::Digest;
@@ -74,6 +74,6 @@ pub(crate) fn hkdf_expand(key: &Secret32, info: &[&[u8]], out: &mut [u8]) {
 }
 
 /// Compares in time that depends only on the lengths.
-pub fn equal(a: &[u8], b: &[u8]) -> bool {
+pub fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.ct_eq(b).into()
 }

@@ -3,7 +3,7 @@
 //! RSA, ECDSA and ML-DSA take randomness from aws-lc, so the simulator cannot repeat them.
 
 use super::key_encoding::subject_public_key_info;
-use crate::algorithm::{Algorithm, Curve, Family, Hash, MlDsaSet, RsaScheme};
+use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, MlDsaSet, RsaScheme};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::secret::{Secret, SecretBytes};
@@ -21,8 +21,8 @@ pub const DATA_BYTES_MAX: usize = 65_536;
 /// Longest signature, encapsulation, public key or wrapped key that a caller may send, in bytes.
 pub const VALUE_BYTES_MAX: usize = 8_192;
 
-const FAILED: InternalError = InternalError("the cryptographic library refused a valid key");
-const UNCHECKED: InternalError = InternalError("a key was used without a check of its algorithm");
+const LIBRARY_FAILED: InternalError = InternalError("the cryptographic library refused a valid key");
+const ALGORITHM_UNCHECKED: InternalError = InternalError("a key was used without a check of its algorithm");
 
 /// What is signed.
 #[derive(Clone)]
@@ -35,11 +35,11 @@ pub enum SignInput {
 /// A key that is parsed and ready for use. aws-lc wipes its memory when it is dropped.
 pub struct PrivateKey {
     algorithm: Algorithm,
-    parsed: Parsed,
+    parsed: ParsedPrivateKey,
     public: Vec<u8>,
 }
 
-enum Parsed {
+enum ParsedPrivateKey {
     Hmac(Box<hmac::Key>),
     Ed25519(sig::Ed25519KeyPair),
     Ecdsa(sig::EcdsaKeyPair),
@@ -54,22 +54,22 @@ enum Parsed {
 
 /// The secret of a new key, as it is stored: its bytes, a seed or a scalar. None for RSA: see [`generate_rsa`].
 pub fn generate(algorithm: Algorithm, drbg: &mut Drbg) -> Option<SecretBytes> {
-    fn draw<const N: usize>(drbg: &mut Drbg) -> SecretBytes {
-        SecretBytes::take(Secret::<N>::of(drbg.fresh()).expose().to_vec())
+    fn random_secret<const N: usize>(drbg: &mut Drbg) -> SecretBytes {
+        SecretBytes::from_vec(Secret::<N>::from_fresh(drbg.fresh()).expose().to_vec())
     }
     Some(match algorithm.family() {
         Family::Aes
-        | Family::Hmac(Hash::Sha256)
+        | Family::Hmac(HashAlgorithm::Sha256)
         | Family::Ed25519
         | Family::MlDsa(_)
         | Family::XWing
-        | Family::X25519 => draw::<32>(drbg),
-        Family::Hmac(Hash::Sha384) => draw::<48>(drbg),
-        Family::Hmac(Hash::Sha512) | Family::MlKem768 | Family::MlKem1024 => draw::<64>(drbg),
+        | Family::X25519 => random_secret::<32>(drbg),
+        Family::Hmac(HashAlgorithm::Sha384) => random_secret::<48>(drbg),
+        Family::Hmac(HashAlgorithm::Sha512) | Family::MlKem768 | Family::MlKem1024 => random_secret::<64>(drbg),
         // Rejection sampling (FIPS 186-5 §A.2.2): the scalar must be below the order of the group, and not 0.
         Family::Ecdsa(curve) | Family::Ecdh(curve) => loop {
-            let scalar = if curve == Curve::P256 { draw::<32>(drbg) } else { draw::<48>(drbg) };
-            if agreement::PrivateKey::from_private_key(curve.group(), scalar.expose()).is_ok() {
+            let scalar = if curve == Curve::P256 { random_secret::<32>(drbg) } else { random_secret::<48>(drbg) };
+            if agreement::PrivateKey::from_private_key(curve.agreement_algorithm(), scalar.expose()).is_ok() {
                 break scalar;
             }
         },
@@ -83,27 +83,31 @@ pub fn generate_rsa(algorithm: Algorithm) -> Result<SecretBytes, InternalError> 
         Family::Rsa(_, 2048, _) => rsa::KeySize::Rsa2048,
         Family::Rsa(_, 3072, _) => rsa::KeySize::Rsa3072,
         Family::Rsa(_, 4096, _) => rsa::KeySize::Rsa4096,
-        _ => return Err(UNCHECKED),
+        _ => return Err(ALGORITHM_UNCHECKED),
     };
-    let der: Pkcs8V1Der = rsa::KeyPair::generate(size).and_then(|key| key.as_der()).map_err(|_| FAILED)?;
-    Ok(SecretBytes::take(der.as_ref().to_vec()))
+    let der: Pkcs8V1Der = rsa::KeyPair::generate(size).and_then(|key| key.as_der()).map_err(|_| LIBRARY_FAILED)?;
+    Ok(SecretBytes::from_vec(der.as_ref().to_vec()))
 }
 
 impl PrivateKey {
     /// None if `secret` is not a stored secret of that algorithm, and for AES.
     pub fn parse(algorithm: Algorithm, secret: &SecretBytes) -> Option<PrivateKey> {
-        let parsed = Parsed::new(algorithm.family(), secret.expose())?;
+        let parsed = ParsedPrivateKey::new(algorithm.family(), secret.expose())?;
         let public = match &parsed {
-            Parsed::Hmac(_) => Vec::new(),
-            Parsed::Ed25519(key) => x509(key.public_key())?,
-            Parsed::Ecdsa(key) => x509(key.public_key())?,
-            Parsed::MlDsa(key) => x509(key.public_key())?,
-            Parsed::RsaSign(key, _) => x509(key.public_key())?,
-            Parsed::RsaOaep(..) => x509(&PrivateDecryptingKey::from_pkcs8(secret.expose()).ok()?.public_key())?,
-            Parsed::Ecdh(key) => x509(&key.compute_public_key().ok()?)?,
-            Parsed::MlKem768(key) => subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?,
-            Parsed::MlKem1024(key) => subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?,
-            Parsed::XWing(key) => subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?,
+            ParsedPrivateKey::Hmac(_) => Vec::new(),
+            ParsedPrivateKey::Ed25519(key) => to_x509_der(key.public_key())?,
+            ParsedPrivateKey::Ecdsa(key) => to_x509_der(key.public_key())?,
+            ParsedPrivateKey::MlDsa(key) => to_x509_der(key.public_key())?,
+            ParsedPrivateKey::RsaSign(key, _) => to_x509_der(key.public_key())?,
+            ParsedPrivateKey::RsaOaep(..) => {
+                to_x509_der(&PrivateDecryptingKey::from_pkcs8(secret.expose()).ok()?.public_key())?
+            }
+            ParsedPrivateKey::Ecdh(key) => to_x509_der(&key.compute_public_key().ok()?)?,
+            ParsedPrivateKey::MlKem768(key) => subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?,
+            ParsedPrivateKey::MlKem1024(key) => {
+                subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?
+            }
+            ParsedPrivateKey::XWing(key) => subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?,
         };
         Some(PrivateKey { algorithm, parsed, public })
     }
@@ -116,112 +120,118 @@ impl PrivateKey {
     /// ECDSA signatures are in DER. The salt of PSS is as long as the digest. ML-DSA has an empty context.
     pub fn sign(&self, input: &SignInput) -> Result<Vec<u8>, Error> {
         let signed = match &self.parsed {
-            Parsed::Hmac(key) => Ok(hmac::sign(key, input.data()?).as_ref().to_vec()),
-            Parsed::Ed25519(key) => key.try_sign(input.data()?).map(|signature| signature.as_ref().to_vec()),
-            Parsed::Ecdsa(key) => {
+            ParsedPrivateKey::Hmac(key) => Ok(hmac::sign(key, input.data()?).as_ref().to_vec()),
+            ParsedPrivateKey::Ed25519(key) => key.try_sign(input.data()?).map(|signature| signature.as_ref().to_vec()),
+            ParsedPrivateKey::Ecdsa(key) => {
                 key.sign_digest(&input.digest(self.algorithm)?).map(|signature| signature.as_ref().to_vec())
             }
-            Parsed::MlDsa(key) => {
+            ParsedPrivateKey::MlDsa(key) => {
                 let mut signature = vec![0; key.algorithm().signature_len()];
                 key.sign(input.data()?, &mut signature).map(|_| signature)
             }
-            Parsed::RsaSign(key, padding) => {
+            ParsedPrivateKey::RsaSign(key, padding) => {
                 let mut signature = vec![0; key.public_modulus_len()];
                 key.sign_digest(*padding, &input.digest(self.algorithm)?, &mut signature).map(|()| signature)
             }
-            _ => return Err(UNCHECKED.into()),
+            _ => return Err(ALGORITHM_UNCHECKED.into()),
         };
-        Ok(signed.map_err(|_| FAILED)?)
+        Ok(signed.map_err(|_| LIBRARY_FAILED)?)
     }
 
     pub fn verify(&self, input: &SignInput, signature: &[u8]) -> Result<(), Error> {
         match &self.parsed {
-            Parsed::Hmac(key) => {
+            ParsedPrivateKey::Hmac(key) => {
                 Ok(hmac::verify(key, input.data()?, signature).map_err(|_| InvalidRequest::BadSignature)?)
             }
-            _ => verify_with(self.algorithm, &self.public, input, signature),
+            _ => verify_with_public_key(self.algorithm, &self.public, input, signature),
         }
     }
 
     /// RSA-OAEP with an empty label, and the same hash for MGF1.
     pub fn encrypt(&self, plaintext: &SecretBytes) -> Result<Vec<u8>, Error> {
-        let Parsed::RsaOaep(_, key, padding) = &self.parsed else { return Err(UNCHECKED.into()) };
-        let most = key.max_plaintext_size(padding);
-        if plaintext.size_bytes() > most {
-            return Err(InvalidRequest::FieldTooLong("plaintext", most).into());
+        let ParsedPrivateKey::RsaOaep(_, key, padding) = &self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
+        let plaintext_bytes_max = key.max_plaintext_size(padding);
+        if plaintext.size_bytes() > plaintext_bytes_max {
+            return Err(InvalidRequest::FieldTooLong("plaintext", plaintext_bytes_max).into());
         }
         let mut ciphertext = vec![0; key.ciphertext_size()];
-        key.encrypt(padding, plaintext.expose(), &mut ciphertext, None).map_err(|_| FAILED)?;
+        key.encrypt(padding, plaintext.expose(), &mut ciphertext, None).map_err(|_| LIBRARY_FAILED)?;
         Ok(ciphertext)
     }
 
     /// Returns the same error for every invalid ciphertext: distinct errors would let callers decrypt (Manger, CRYPTO
     /// 2001).
     pub fn decrypt(&self, ciphertext: &[u8]) -> Result<SecretBytes, Error> {
-        let Parsed::RsaOaep(key, _, padding) = &self.parsed else { return Err(UNCHECKED.into()) };
+        let ParsedPrivateKey::RsaOaep(key, _, padding) = &self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
         let mut buffer = zeroize::Zeroizing::new(vec![0; key.min_output_size()]);
         let plaintext =
             key.decrypt(padding, ciphertext, &mut buffer, None).map_err(|_| InvalidRequest::Undecryptable)?;
-        Ok(SecretBytes::take(plaintext.to_vec()))
+        Ok(SecretBytes::from_vec(plaintext.to_vec()))
     }
 
     /// The raw shared secret. For ECDH, `ciphertext` is the other party's public key.
     pub fn decapsulate(&self, ciphertext: &[u8]) -> Result<SecretBytes, Error> {
         let shared = match &self.parsed {
-            Parsed::Ecdh(key) => {
+            ParsedPrivateKey::Ecdh(key) => {
                 let theirs = agreement::UnparsedPublicKey::new(key.algorithm(), ciphertext);
                 let bad = InvalidRequest::BadField("ciphertext", "must be a valid public key on the curve of this key");
-                return Ok(agreement::agree(key, theirs, bad, |shared| Ok(SecretBytes::take(shared.to_vec())))?);
+                return Ok(agreement::agree(key, theirs, bad, |shared| Ok(SecretBytes::from_vec(shared.to_vec())))?);
             }
-            Parsed::MlKem768(key) => ciphertext.try_into().ok().map(|ciphertext| key.decapsulate(ciphertext)),
-            Parsed::MlKem1024(key) => ciphertext.try_into().ok().map(|ciphertext| key.decapsulate(ciphertext)),
-            Parsed::XWing(key) => {
+            ParsedPrivateKey::MlKem768(key) => ciphertext.try_into().ok().map(|ciphertext| key.decapsulate(ciphertext)),
+            ParsedPrivateKey::MlKem1024(key) => {
+                ciphertext.try_into().ok().map(|ciphertext| key.decapsulate(ciphertext))
+            }
+            ParsedPrivateKey::XWing(key) => {
                 ciphertext.try_into().ok().and_then(|ciphertext| key.try_decapsulate(ciphertext).ok())
             }
-            _ => return Err(UNCHECKED.into()),
+            _ => return Err(ALGORITHM_UNCHECKED.into()),
         };
         let mut shared =
             shared.ok_or(InvalidRequest::BadField("ciphertext", "is not an encapsulation of this algorithm"))?;
-        let secret = SecretBytes::take(shared.to_vec());
+        let secret = SecretBytes::from_vec(shared.to_vec());
         shared.as_mut_slice().zeroize();
         Ok(secret)
     }
 }
 
-impl Parsed {
-    fn new(family: Family, secret: &[u8]) -> Option<Parsed> {
+impl ParsedPrivateKey {
+    fn new(family: Family, secret: &[u8]) -> Option<ParsedPrivateKey> {
         let ecdh = |group| agreement::PrivateKey::from_private_key(group, secret).ok();
         Some(match family {
             Family::Aes => return None,
-            Family::Hmac(hash) => Parsed::Hmac(Box::new(hmac::Key::new(hash.hmac(), secret))),
-            Family::Ed25519 => Parsed::Ed25519(sig::Ed25519KeyPair::from_seed_unchecked(secret).ok()?),
+            Family::Hmac(hash) => ParsedPrivateKey::Hmac(Box::new(hmac::Key::new(hash.hmac_algorithm(), secret))),
+            Family::Ed25519 => ParsedPrivateKey::Ed25519(sig::Ed25519KeyPair::from_seed_unchecked(secret).ok()?),
             Family::Ecdsa(curve) => {
-                let der: EcPrivateKeyRfc5915Der = ecdh(curve.group())?.as_der().ok()?;
-                Parsed::Ecdsa(sig::EcdsaKeyPair::from_private_key_der(curve.ecdsa().0, der.as_ref()).ok()?)
+                let der: EcPrivateKeyRfc5915Der = ecdh(curve.agreement_algorithm())?.as_der().ok()?;
+                ParsedPrivateKey::Ecdsa(
+                    sig::EcdsaKeyPair::from_private_key_der(curve.ecdsa_algorithms().0, der.as_ref()).ok()?,
+                )
             }
-            Family::MlDsa(set) => Parsed::MlDsa(sig::PqdsaKeyPair::from_seed(ml_dsa(set).0, secret).ok()?),
+            Family::MlDsa(set) => {
+                ParsedPrivateKey::MlDsa(sig::PqdsaKeyPair::from_seed(ml_dsa_algorithms(set).0, secret).ok()?)
+            }
             Family::Rsa(scheme @ (RsaScheme::Pss | RsaScheme::Pkcs1), _, hash) => {
-                Parsed::RsaSign(rsa::KeyPair::from_pkcs8(secret).ok()?, rsa_padding(scheme, hash)?.0)
+                ParsedPrivateKey::RsaSign(rsa::KeyPair::from_pkcs8(secret).ok()?, rsa_padding(scheme, hash)?.0)
             }
             Family::Rsa(RsaScheme::Oaep | RsaScheme::KeyWrap, _, hash) => {
                 let key = PrivateDecryptingKey::from_pkcs8(secret).ok()?;
                 let public = OaepPublicEncryptingKey::new(key.public_key()).ok()?;
-                Parsed::RsaOaep(OaepPrivateDecryptingKey::new(key).ok()?, public, hash.oaep())
+                ParsedPrivateKey::RsaOaep(OaepPrivateDecryptingKey::new(key).ok()?, public, hash.oaep_algorithm())
             }
-            Family::X25519 => Parsed::Ecdh(ecdh(&agreement::X25519)?),
-            Family::Ecdh(curve) => Parsed::Ecdh(ecdh(curve.group())?),
+            Family::X25519 => ParsedPrivateKey::Ecdh(ecdh(&agreement::X25519)?),
+            Family::Ecdh(curve) => ParsedPrivateKey::Ecdh(ecdh(curve.agreement_algorithm())?),
             Family::MlKem768 => {
-                Parsed::MlKem768(Box::new(ml_kem::DecapsulationKey::from_seed(secret.try_into().ok()?)))
+                ParsedPrivateKey::MlKem768(Box::new(ml_kem::DecapsulationKey::from_seed(secret.try_into().ok()?)))
             }
             Family::MlKem1024 => {
-                Parsed::MlKem1024(Box::new(ml_kem::DecapsulationKey::from_seed(secret.try_into().ok()?)))
+                ParsedPrivateKey::MlKem1024(Box::new(ml_kem::DecapsulationKey::from_seed(secret.try_into().ok()?)))
             }
-            Family::XWing => Parsed::XWing(Box::new(<[u8; 32]>::try_from(secret).ok()?.into())),
+            Family::XWing => ParsedPrivateKey::XWing(Box::new(<[u8; 32]>::try_from(secret).ok()?.into())),
         })
     }
 }
 
-pub(super) fn verify_with(
+pub(super) fn verify_with_public_key(
     algorithm: Algorithm,
     public: &[u8],
     input: &SignInput,
@@ -229,10 +239,10 @@ pub(super) fn verify_with(
 ) -> Result<(), Error> {
     let verifier: Verifier = match algorithm.family() {
         Family::Ed25519 => &sig::ED25519,
-        Family::Ecdsa(curve) => curve.ecdsa().1,
-        Family::MlDsa(set) => ml_dsa(set).1,
-        Family::Rsa(scheme, _, hash) => rsa_padding(scheme, hash).ok_or(UNCHECKED)?.1,
-        _ => return Err(UNCHECKED.into()),
+        Family::Ecdsa(curve) => curve.ecdsa_algorithms().1,
+        Family::MlDsa(set) => ml_dsa_algorithms(set).1,
+        Family::Rsa(scheme, _, hash) => rsa_padding(scheme, hash).ok_or(ALGORITHM_UNCHECKED)?.1,
+        _ => return Err(ALGORITHM_UNCHECKED.into()),
     };
     let key = UnparsedPublicKey::new(verifier, public);
     let verified = match algorithm.prehash() {
@@ -253,7 +263,7 @@ impl SignInput {
     }
 
     fn digest(&self, algorithm: Algorithm) -> Result<digest::Digest, Error> {
-        let hash = algorithm.prehash().ok_or(UNCHECKED)?.digest();
+        let hash = algorithm.prehash().ok_or(ALGORITHM_UNCHECKED)?.digest_algorithm();
         let other =
             InvalidRequest::BadField("digest", "must be as long as the hash in the name of the key's algorithm");
         match self {
@@ -263,13 +273,13 @@ impl SignInput {
     }
 }
 
-fn x509(key: &impl AsDer<PublicKeyX509Der<'static>>) -> Option<Vec<u8>> {
+fn to_x509_der(key: &impl AsDer<PublicKeyX509Der<'static>>) -> Option<Vec<u8>> {
     Some(key.as_der().ok()?.as_ref().to_vec())
 }
 
 type Verifier = &'static dyn VerificationAlgorithm;
 
-fn ml_dsa(set: MlDsaSet) -> (&'static sig::PqdsaSigningAlgorithm, Verifier) {
+fn ml_dsa_algorithms(set: MlDsaSet) -> (&'static sig::PqdsaSigningAlgorithm, Verifier) {
     match set {
         MlDsaSet::Set44 => (&sig::ML_DSA_44_SIGNING, &sig::ML_DSA_44),
         MlDsaSet::Set65 => (&sig::ML_DSA_65_SIGNING, &sig::ML_DSA_65),
@@ -277,25 +287,25 @@ fn ml_dsa(set: MlDsaSet) -> (&'static sig::PqdsaSigningAlgorithm, Verifier) {
     }
 }
 
-fn rsa_padding(scheme: RsaScheme, hash: Hash) -> Option<(&'static dyn sig::RsaEncoding, Verifier)> {
+fn rsa_padding(scheme: RsaScheme, hash: HashAlgorithm) -> Option<(&'static dyn sig::RsaEncoding, Verifier)> {
     match (scheme, hash) {
-        (RsaScheme::Pss, Hash::Sha256) => Some((&sig::RSA_PSS_SHA256, &sig::RSA_PSS_2048_8192_SHA256)),
-        (RsaScheme::Pss, Hash::Sha512) => Some((&sig::RSA_PSS_SHA512, &sig::RSA_PSS_2048_8192_SHA512)),
-        (RsaScheme::Pkcs1, Hash::Sha256) => Some((&sig::RSA_PKCS1_SHA256, &sig::RSA_PKCS1_2048_8192_SHA256)),
-        (RsaScheme::Pkcs1, Hash::Sha512) => Some((&sig::RSA_PKCS1_SHA512, &sig::RSA_PKCS1_2048_8192_SHA512)),
-        (RsaScheme::Oaep | RsaScheme::KeyWrap, _) | (_, Hash::Sha384) => None,
+        (RsaScheme::Pss, HashAlgorithm::Sha256) => Some((&sig::RSA_PSS_SHA256, &sig::RSA_PSS_2048_8192_SHA256)),
+        (RsaScheme::Pss, HashAlgorithm::Sha512) => Some((&sig::RSA_PSS_SHA512, &sig::RSA_PSS_2048_8192_SHA512)),
+        (RsaScheme::Pkcs1, HashAlgorithm::Sha256) => Some((&sig::RSA_PKCS1_SHA256, &sig::RSA_PKCS1_2048_8192_SHA256)),
+        (RsaScheme::Pkcs1, HashAlgorithm::Sha512) => Some((&sig::RSA_PKCS1_SHA512, &sig::RSA_PKCS1_2048_8192_SHA512)),
+        (RsaScheme::Oaep | RsaScheme::KeyWrap, _) | (_, HashAlgorithm::Sha384) => None,
     }
 }
 
 impl Curve {
-    pub(super) fn group(self) -> &'static agreement::Algorithm {
+    pub(super) fn agreement_algorithm(self) -> &'static agreement::Algorithm {
         match self {
             Curve::P256 => &agreement::ECDH_P256,
             Curve::P384 => &agreement::ECDH_P384,
         }
     }
 
-    fn ecdsa(self) -> (&'static sig::EcdsaSigningAlgorithm, Verifier) {
+    fn ecdsa_algorithms(self) -> (&'static sig::EcdsaSigningAlgorithm, Verifier) {
         match self {
             Curve::P256 => (&sig::ECDSA_P256_SHA256_ASN1_SIGNING, &sig::ECDSA_P256_SHA256_ASN1),
             Curve::P384 => (&sig::ECDSA_P384_SHA384_ASN1_SIGNING, &sig::ECDSA_P384_SHA384_ASN1),
@@ -303,29 +313,29 @@ impl Curve {
     }
 }
 
-impl Hash {
+impl HashAlgorithm {
     /// Starts an incremental hash, for data that comes in pieces.
-    pub fn begin(self) -> digest::Context {
-        digest::Context::new(self.digest())
+    pub fn new_context(self) -> digest::Context {
+        digest::Context::new(self.digest_algorithm())
     }
 
-    fn digest(self) -> &'static digest::Algorithm {
-        self.hmac().digest_algorithm()
+    fn digest_algorithm(self) -> &'static digest::Algorithm {
+        self.hmac_algorithm().digest_algorithm()
     }
 
-    fn hmac(self) -> hmac::Algorithm {
+    fn hmac_algorithm(self) -> hmac::Algorithm {
         match self {
-            Hash::Sha256 => hmac::HMAC_SHA256,
-            Hash::Sha384 => hmac::HMAC_SHA384,
-            Hash::Sha512 => hmac::HMAC_SHA512,
+            HashAlgorithm::Sha256 => hmac::HMAC_SHA256,
+            HashAlgorithm::Sha384 => hmac::HMAC_SHA384,
+            HashAlgorithm::Sha512 => hmac::HMAC_SHA512,
         }
     }
 
-    fn oaep(self) -> &'static OaepAlgorithm {
+    fn oaep_algorithm(self) -> &'static OaepAlgorithm {
         match self {
-            Hash::Sha256 => &rsa::OAEP_SHA256_MGF1SHA256,
-            Hash::Sha384 => &rsa::OAEP_SHA384_MGF1SHA384,
-            Hash::Sha512 => &rsa::OAEP_SHA512_MGF1SHA512,
+            HashAlgorithm::Sha256 => &rsa::OAEP_SHA256_MGF1SHA256,
+            HashAlgorithm::Sha384 => &rsa::OAEP_SHA384_MGF1SHA384,
+            HashAlgorithm::Sha512 => &rsa::OAEP_SHA512_MGF1SHA512,
         }
     }
 }

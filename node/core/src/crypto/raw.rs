@@ -2,7 +2,7 @@
 //! nonce, so the store's regular keys never use this module.
 
 use super::{NONCE_BYTES, TAG_BYTES};
-use crate::algorithm::Hash;
+use crate::algorithm::HashAlgorithm;
 use crate::ciphertext::PLAINTEXT_BYTES_MAX;
 use crate::drbg::Fresh;
 use crate::error::InvalidRequest::{self, BadField, FieldTooLong, Undecryptable};
@@ -12,7 +12,8 @@ use aws_lc_rs::cipher::{self, DecryptionContext, EncryptionContext, UnboundCiphe
 use aws_lc_rs::{aead, digest, hmac};
 
 const BLOCK_BYTES: usize = 16;
-const NOT_AES: InvalidRequest = InvalidRequest::Unmet("the object is not an AES key of 128, 192 or 256 bits");
+const NOT_AES: InvalidRequest =
+    InvalidRequest::FailedPrecondition("the object is not an AES key of 128, 192 or 256 bits");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CipherMode {
@@ -44,25 +45,25 @@ pub struct RawCiphertext {
 
 pub struct MacInput {
     /// None for the hash that the object's algorithm names.
-    pub hash: Option<Hash>,
+    pub hash: Option<HashAlgorithm>,
     pub data: Vec<u8>,
     /// A MAC to verify.
     pub expected: Option<Vec<u8>>,
 }
 
-enum Cipher {
+enum RawCipher {
     Gcm(aead::LessSafeKey, aead::Nonce),
     Cbc(UnboundCipherKey, [u8; BLOCK_BYTES]),
 }
 
-impl Cipher {
+impl RawCipher {
     fn new(
         object: &ObjectRecord,
         key: &SecretBytes,
         input: &CipherInput,
         iv: &[u8],
         data_bytes_max: usize,
-    ) -> Result<Cipher, InvalidRequest> {
+    ) -> Result<RawCipher, InvalidRequest> {
         if input.data.size_bytes() > data_bytes_max {
             return Err(FieldTooLong("data", data_bytes_max));
         }
@@ -78,7 +79,7 @@ impl Cipher {
         if input.mode == CipherMode::Gcm {
             let nonce =
                 aead::Nonce::try_assume_unique_for_key(iv).map_err(|_| BadField("iv", "must have 12 bytes for GCM"))?;
-            return Ok(Cipher::Gcm(
+            return Ok(RawCipher::Gcm(
                 aead::LessSafeKey::new(aead::UnboundKey::new(gcm, key.expose()).map_err(|_| NOT_AES)?),
                 nonce,
             ));
@@ -87,7 +88,7 @@ impl Cipher {
             return Err(BadField("associated_data", "is only for GCM"));
         }
         let iv = iv.try_into().map_err(|_| BadField("iv", "must have 16 bytes for CBC"))?;
-        Ok(Cipher::Cbc(UnboundCipherKey::new(block, key.expose()).map_err(|_| NOT_AES)?, iv))
+        Ok(RawCipher::Cbc(UnboundCipherKey::new(block, key.expose()).map_err(|_| NOT_AES)?, iv))
     }
 }
 
@@ -95,54 +96,57 @@ pub fn encrypt(
     object: &ObjectRecord,
     key: &SecretBytes,
     input: &CipherInput,
-    draw: Fresh<BLOCK_BYTES>,
+    random_iv: Fresh<BLOCK_BYTES>,
 ) -> Result<RawCiphertext, InvalidRequest> {
     object.check_use(ObjectUse::Encrypt)?;
-    let iv = if input.iv.is_empty() { draw.spend()[..input.mode.iv_bytes()].to_vec() } else { input.iv.clone() };
-    let cipher = Cipher::new(object, key, input, &iv, PLAINTEXT_BYTES_MAX)?;
+    let iv =
+        if input.iv.is_empty() { random_iv.into_bytes()[..input.mode.iv_bytes()].to_vec() } else { input.iv.clone() };
+    let cipher = RawCipher::new(object, key, input, &iv, PLAINTEXT_BYTES_MAX)?;
     // With room for the padding: a buffer that grows leaves a copy of the plaintext behind.
     let mut data = Vec::with_capacity(input.data.size_bytes() + BLOCK_BYTES);
     data.extend_from_slice(input.data.expose());
     let done = match cipher {
-        Cipher::Gcm(key, nonce) => {
+        RawCipher::Gcm(key, nonce) => {
             key.seal_in_place_append_tag(nonce, aead::Aad::from(&input.associated_data), &mut data)
         }
-        Cipher::Cbc(key, iv) if input.mode == CipherMode::Cbc => cipher::EncryptingKey::cbc(key)
+        RawCipher::Cbc(key, iv) if input.mode == CipherMode::Cbc => cipher::EncryptingKey::cbc(key)
             .and_then(|key| key.less_safe_encrypt(&mut data, EncryptionContext::Iv128(iv.into())).map(drop)),
-        Cipher::Cbc(key, iv) => cipher::PaddedBlockEncryptingKey::cbc_pkcs7(key)
+        RawCipher::Cbc(key, iv) => cipher::PaddedBlockEncryptingKey::cbc_pkcs7(key)
             .and_then(|key| key.less_safe_encrypt(&mut data, EncryptionContext::Iv128(iv.into())).map(drop)),
     };
-    let data = SecretBytes::take(data);
+    let data = SecretBytes::from_vec(data);
     done.map_err(|_| BadField("data", "must be a multiple of 16 bytes without padding"))?;
     Ok(RawCiphertext { ciphertext: data.expose_owned(), iv })
 }
 
 pub fn decrypt(object: &ObjectRecord, key: &SecretBytes, input: &CipherInput) -> Result<SecretBytes, InvalidRequest> {
     object.check_use(ObjectUse::Decrypt)?;
-    let cipher = Cipher::new(object, key, input, &input.iv, PLAINTEXT_BYTES_MAX + TAG_BYTES)?;
+    let cipher = RawCipher::new(object, key, input, &input.iv, PLAINTEXT_BYTES_MAX + TAG_BYTES)?;
     let mut data = zeroize::Zeroizing::new(input.data.expose().to_vec());
     let plaintext = match cipher {
-        Cipher::Gcm(key, nonce) => key.open_in_place(nonce, aead::Aad::from(&input.associated_data), &mut data),
-        Cipher::Cbc(..) if !data.len().is_multiple_of(BLOCK_BYTES) => return Err(Undecryptable),
-        Cipher::Cbc(key, iv) if input.mode == CipherMode::Cbc => {
+        RawCipher::Gcm(key, nonce) => key.open_in_place(nonce, aead::Aad::from(&input.associated_data), &mut data),
+        RawCipher::Cbc(..) if !data.len().is_multiple_of(BLOCK_BYTES) => return Err(Undecryptable),
+        RawCipher::Cbc(key, iv) if input.mode == CipherMode::Cbc => {
             cipher::DecryptingKey::cbc(key).and_then(|key| key.decrypt(&mut data, DecryptionContext::Iv128(iv.into())))
         }
-        Cipher::Cbc(key, iv) => cipher::PaddedBlockDecryptingKey::cbc_pkcs7(key)
+        RawCipher::Cbc(key, iv) => cipher::PaddedBlockDecryptingKey::cbc_pkcs7(key)
             .and_then(|key| key.decrypt(&mut data, DecryptionContext::Iv128(iv.into()))),
     };
-    plaintext.map(|plaintext| SecretBytes::take(plaintext.to_vec())).map_err(|_| Undecryptable)
+    plaintext.map(|plaintext| SecretBytes::from_vec(plaintext.to_vec())).map_err(|_| Undecryptable)
 }
 
 /// The hash of an HMAC algorithm, by KMIP's number.
-pub fn hash_of_hmac(algorithm: u32) -> Option<Hash> {
-    [Hash::Sha256, Hash::Sha384, Hash::Sha512].get(algorithm.checked_sub(9)? as usize).copied()
+pub fn hash_of_hmac(algorithm: u32) -> Option<HashAlgorithm> {
+    [HashAlgorithm::Sha256, HashAlgorithm::Sha384, HashAlgorithm::Sha512]
+        .get(algorithm.checked_sub(9)? as usize)
+        .copied()
 }
 
-fn hmac_of(hash: Hash) -> hmac::Algorithm {
+fn hmac_algorithm(hash: HashAlgorithm) -> hmac::Algorithm {
     match hash {
-        Hash::Sha256 => hmac::HMAC_SHA256,
-        Hash::Sha384 => hmac::HMAC_SHA384,
-        Hash::Sha512 => hmac::HMAC_SHA512,
+        HashAlgorithm::Sha256 => hmac::HMAC_SHA256,
+        HashAlgorithm::Sha384 => hmac::HMAC_SHA384,
+        HashAlgorithm::Sha512 => hmac::HMAC_SHA512,
     }
 }
 
@@ -154,7 +158,7 @@ pub fn mac(object: &ObjectRecord, key: &SecretBytes, input: &MacInput) -> Result
         return Err(FieldTooLong("data", PLAINTEXT_BYTES_MAX));
     }
     let hash = input.hash.or(hash_of_hmac(object.spec.algorithm)).ok_or(NOT_HMAC)?;
-    let key = hmac::Key::new(hmac_of(hash), key.expose());
+    let key = hmac::Key::new(hmac_algorithm(hash), key.expose());
     match &input.expected {
         Some(mac) => {
             hmac::verify(&key, &input.data, mac).map(|()| mac.clone()).map_err(|_| InvalidRequest::BadSignature)
@@ -165,6 +169,6 @@ pub fn mac(object: &ObjectRecord, key: &SecretBytes, input: &MacInput) -> Result
 
 pub const NOT_HMAC: InvalidRequest = BadField("algorithm", "must be HMAC with SHA-256, SHA-384 or SHA-512");
 
-pub fn hash(hash: Hash, data: &[u8]) -> Vec<u8> {
-    digest::digest(hmac_of(hash).digest_algorithm(), data).as_ref().to_vec()
+pub fn hash(hash: HashAlgorithm, data: &[u8]) -> Vec<u8> {
+    digest::digest(hmac_algorithm(hash).digest_algorithm(), data).as_ref().to_vec()
 }

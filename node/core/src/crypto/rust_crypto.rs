@@ -1,7 +1,7 @@
 //! The algorithms on the RustCrypto crates. Tests compare them with aws-lc-rs, and they can replace it if it turns out to be
 //! faulty.
 
-use super::{Algorithms, TAG_BYTES, signing::canonical_point};
+use super::{Algorithms, TAG_BYTES, signing::is_canonical_point};
 use crate::secret::SecretBytes;
 use aes_gcm::aead::{AeadInOut, KeyInit};
 use aes_gcm::{Aes256Gcm, Key, Nonce, Tag};
@@ -34,12 +34,12 @@ fn aead_open(key: &[u8; 32], nonce: &[u8; 12], aad: &[u8], sealed: &[u8]) -> Opt
     let cipher = Aes256Gcm::new(&Key::<Aes256Gcm>::from(*key));
     let tag = Tag::from(*tag);
     let opened = cipher.decrypt_inout_detached(&Nonce::from(*nonce), aad, plaintext.as_mut_slice().into(), &tag);
-    let plaintext = SecretBytes::take(plaintext);
+    let plaintext = SecretBytes::from_vec(plaintext);
     opened.ok().map(|()| plaintext)
 }
 
 fn verify(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
-    let strict = canonical_point(key) && signature.first_chunk().is_some_and(canonical_point);
+    let strict = is_canonical_point(key) && signature.first_chunk().is_some_and(is_canonical_point);
     let signature = Signature::from_bytes(signature);
     strict && VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(message, &signature).is_ok())
 }

@@ -4,7 +4,7 @@ use super::{DEFAULT, aws_lc};
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::name::{Signature, VerifyingKey};
 use crate::secret::Secret32;
-use crate::txn::{Batch, SignedBatch, TxnKey};
+use crate::txn::{SignedBatch, TxnBatch, TxnKey};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED, Ed25519KeyPair, UnparsedPublicKey};
 
 /// An Ed25519 private key, ready to sign. No Debug, no Clone.
@@ -20,8 +20,8 @@ impl SigningKey {
         SigningKey { seed, pair }
     }
 
-    pub fn public(&self) -> VerifyingKey {
-        VerifyingKey(aws_lc::public(&self.pair))
+    pub fn public_key(&self) -> VerifyingKey {
+        VerifyingKey(aws_lc::public_key(&self.pair))
     }
 
     /// The seed, to store the key sealed.
@@ -47,7 +47,7 @@ pub fn verify_p256(key: &[u8; 65], message: &[u8], signature: &[u8; 64]) -> bool
 }
 
 /// Signs a batch with the transaction key T.
-pub fn sign_batch(key: &SigningKey, batch: Batch) -> SignedBatch {
+pub fn sign_batch(key: &SigningKey, batch: TxnBatch) -> SignedBatch {
     let signature = sign(key, &batch.signed_bytes());
     SignedBatch { batch, signature }
 }
@@ -58,25 +58,25 @@ pub fn verify_batch(signed: &SignedBatch, key: &TxnKey) -> bool {
 }
 
 /// Signs a config with the transaction key of the config before it.
-pub fn sign_header(key: &SigningKey, header: ClusterConfig) -> SignedConfig {
-    let signature = sign(key, &header.signed_bytes());
-    SignedConfig { header, signature, survivor: None }
+pub fn sign_config(key: &SigningKey, config: ClusterConfig) -> SignedConfig {
+    let signature = sign(key, &config.signed_bytes());
+    SignedConfig { config, signature, survivor: None }
 }
 
 /// Signs the first config of a new generation with the identity key of the survivor that the mandate names.
-pub fn sign_as_survivor(key: &SigningKey, link: SignedConfig) -> SignedConfig {
-    let survivor = Some(sign(key, &link.header.signed_bytes()));
-    SignedConfig { survivor, ..link }
+pub fn sign_as_survivor(key: &SigningKey, signed_config: SignedConfig) -> SignedConfig {
+    let survivor = Some(sign(key, &signed_config.config.signed_bytes()));
+    SignedConfig { survivor, ..signed_config }
 }
 
 /// True if the config is signed with the transaction key of the config before it.
-pub fn verify_header(link: &SignedConfig, key: &VerifyingKey) -> bool {
-    verify(key, &link.header.signed_bytes(), &link.signature)
+pub fn verify_config(signed_config: &SignedConfig, key: &VerifyingKey) -> bool {
+    verify(key, &signed_config.config.signed_bytes(), &signed_config.signature)
 }
 
 /// True if 32 bytes encode a y below the field's prime that belongs to no point of small order. The library checks that there is
 /// a point at all.
-pub(super) fn canonical_point(bytes: &[u8; 32]) -> bool {
+pub(super) fn is_canonical_point(bytes: &[u8; 32]) -> bool {
     let mut y = *bytes;
     y[31] &= 0x7f;
     let reduced = y.iter().rev().lt(PRIME.iter().rev());
@@ -84,14 +84,14 @@ pub(super) fn canonical_point(bytes: &[u8; 32]) -> bool {
 }
 
 /// p = 2^255 - 19, little-endian.
-const PRIME: [u8; 32] = ends(0xed, 0x7f);
+const PRIME: [u8; 32] = all_ones_with_end_bytes(0xed, 0x7f);
 
 /// y of the eight points whose order divides 8, without the sign of x: 0 (order 4), 1 (order 1), p-1 (order 2), and two of order
 /// 8.
 const SMALL_ORDER: [[u8; 32]; 5] = [
     [0; 32],
-    one(),
-    ends(0xec, 0x7f),
+    little_endian_one(),
+    all_ones_with_end_bytes(0xec, 0x7f),
     [
         0xc7, 0x17, 0x6a, 0x70, 0x3d, 0x4d, 0xd8, 0x4f, 0xba, 0x3c, 0x0b, 0x76, 0x0d, 0x10, 0x67, 0x0f, 0x2a, 0x20,
         0x53, 0xfa, 0x2c, 0x39, 0xcc, 0xc6, 0x4e, 0xc7, 0xfd, 0x77, 0x92, 0xac, 0x03, 0x7a,
@@ -102,14 +102,14 @@ const SMALL_ORDER: [[u8; 32]; 5] = [
     ],
 ];
 
-const fn ends(first: u8, last: u8) -> [u8; 32] {
+const fn all_ones_with_end_bytes(first: u8, last: u8) -> [u8; 32] {
     let mut bytes = [0xff; 32];
     bytes[0] = first;
     bytes[31] = last;
     bytes
 }
 
-const fn one() -> [u8; 32] {
+const fn little_endian_one() -> [u8; 32] {
     let mut bytes = [0; 32];
     bytes[0] = 1;
     bytes

@@ -1,6 +1,6 @@
 //! The vectors of Project Wycheproof, through our own choice of parameters and encodings.
 
-use super::private::{PrivateKey, SignInput, verify_with};
+use super::private::{PrivateKey, SignInput, verify_with_public_key};
 use super::{key_encoding, key_wrap};
 use crate::algorithm::Algorithm::{self, *};
 use crate::secret::SecretBytes;
@@ -24,19 +24,19 @@ macro_rules! each_vector {
     };
 }
 
-fn key(algorithm: Algorithm, secret: &[u8]) -> Option<PrivateKey> {
-    PrivateKey::parse(algorithm, &SecretBytes::take(secret.to_vec()))
+fn parse_key(algorithm: Algorithm, secret: &[u8]) -> Option<PrivateKey> {
+    PrivateKey::parse(algorithm, &SecretBytes::from_vec(secret.to_vec()))
 }
 
 /// True if there is a result. It must be the expected one.
-fn gives(result: Option<SecretBytes>, expected: &[u8]) -> bool {
+fn check_result_if_some(result: Option<SecretBytes>, expected: &[u8]) -> bool {
     result.inspect(|secret| assert_eq!(secret.expose(), expected)).is_some()
 }
 
 #[test]
-fn signatures() {
+fn signature_verification_matches_vectors() {
     let good = |algorithm, der: &[u8], data: &[u8], signature: &[u8]| {
-        Some(verify_with(algorithm, der, &SignInput::Data(data.to_vec()), signature).is_ok())
+        Some(verify_with_public_key(algorithm, der, &SignInput::Data(data.to_vec()), signature).is_ok())
     };
     each_vector!(eddsa: Ed25519 => EcSignEd25519; |a, group, test| good(a, &group.der, &test.msg, &test.sig));
     each_vector!(ecdsa: EcdsaSecp256r1Sha256 => EcSignP256Sha256, EcdsaSecp384r1Sha384 => EcSignP384Sha384;
@@ -52,55 +52,55 @@ fn signatures() {
 }
 
 #[test]
-fn macs_of_full_length() {
+fn hmac_matches_vectors_and_rejects_truncated_tags() {
     each_vector!(mac: HmacSha256 => HmacSha256, HmacSha384 => HmacSha384, HmacSha512 => HmacSha512; |a, group, test| {
-        let good = key(a, &test.key).unwrap().verify(&SignInput::Data(test.msg.to_vec()), &test.tag).is_ok();
-        let is_full = a.word().ends_with(&group.tag_size.to_string());
+        let good = parse_key(a, &test.key).unwrap().verify(&SignInput::Data(test.msg.to_vec()), &test.tag).is_ok();
+        let is_full = a.as_str().ends_with(&group.tag_size.to_string());
         assert!(is_full || !good, "a truncated MAC was accepted");
         is_full.then_some(good)
     });
 }
 
 #[test]
-fn rsa_oaep_with_imported_keys() {
+fn rsa_oaep_with_imported_keys_matches_vectors() {
     each_vector!(rsa_oaep: Rsa2048Sha256Mgf1Sha256 => RsaDecryptOaep2048Sha256, Rsa3072Sha256Mgf1Sha256 => RsaDecryptOaep3072Sha256,
         Rsa4096Sha256Mgf1Sha256 => RsaDecryptOaep4096Sha256, Rsa4096Sha512Mgf1Sha512 => RsaDecryptOaep4096Sha512; |a, group, test| {
-        let secret = key_encoding::decode(a, &SecretBytes::take(group.pkcs8.to_vec())).unwrap();
-        test.label.is_empty().then(|| gives(PrivateKey::parse(a, &secret).unwrap().decrypt(&test.ct).ok(), &test.pt))
+        let secret = key_encoding::decode(a, &SecretBytes::from_vec(group.pkcs8.to_vec())).unwrap();
+        test.label.is_empty().then(|| check_result_if_some(PrivateKey::parse(a, &secret).unwrap().decrypt(&test.ct).ok(), &test.pt))
     });
 }
 
 #[test]
-fn key_agreement_and_points_off_the_curve() {
+fn key_agreement_matches_vectors_and_rejects_off_curve_points() {
     each_vector!(ecdh: EcdhSecp256r1Ecpoint => (EcdhP256, 32), EcdhSecp384r1Ecpoint => (EcdhP384, 48); |(a, width), group, test| {
         let scalar = [&[0; 48], &test.private_key[..]].concat();
-        Some(gives(key(a, &scalar[scalar.len() - width..]).unwrap().decapsulate(&test.public_key).ok(), &test.shared_secret))
+        Some(check_result_if_some(parse_key(a, &scalar[scalar.len() - width..]).unwrap().decapsulate(&test.public_key).ok(), &test.shared_secret))
     });
     each_vector!(xdh: X25519 => EcdhX25519;
-        |a, group, test| Some(gives(key(a, &test.private_key).unwrap().decapsulate(&test.public_key).ok(), &test.shared_secret)));
+        |a, group, test| Some(check_result_if_some(parse_key(a, &test.private_key).unwrap().decapsulate(&test.public_key).ok(), &test.shared_secret)));
     each_vector!(mlkem: MlKem768 => MlKem768, MlKem1024 => MlKem1024; |a, group, test| {
-        let key = key(a, test.seed.as_ref().unwrap());
+        let key = parse_key(a, test.seed.as_ref().unwrap());
         assert!(key.iter().zip(&test.encaps_key).all(|(key, public)| key.public_key().ends_with(public)));
         let shared = key.and_then(|key| key.decapsulate(test.ct.as_ref()?).ok());
-        Some(gives(shared, test.shared_secret.as_ref().map_or(&[], |expected| expected)))
+        Some(check_result_if_some(shared, test.shared_secret.as_ref().map_or(&[], |expected| expected)))
     });
 }
 
 #[test]
-fn key_wrap_with_padding() {
+fn aes_key_wrap_with_padding_matches_vectors() {
     each_vector!(keywrap: AesKeyWrapWithPadding => ();
-        |(), group, test| (group.key_size == 256).then(|| gives(key_wrap::unwrap_kwp(&test.key, &test.ct), &test.pt)));
+        |(), group, test| (group.key_size == 256).then(|| check_result_if_some(key_wrap::unwrap_kwp(&test.key, &test.ct), &test.pt)));
 }
 
 /// Wycheproof has no vectors for it; `tests/vectors/` compares `kem` with those of the draft.
 #[test]
-fn x_wing_agrees_with_the_keys_of_ceremonies() {
+fn x_wing_user_key_matches_the_kem_of_ceremonies() {
     let (key, public) = (
-        key(KemXwing, &[7; 32]).unwrap(),
-        crate::kem::KemSecret::from_seed(crate::secret::Secret::take([7; 32].into())).public(),
+        parse_key(KemXwing, &[7; 32]).unwrap(),
+        crate::kem::KemSecret::from_seed(crate::secret::Secret::from_zeroizing([7; 32].into())).public(),
     );
     assert!(key.public_key().ends_with(&public.0));
     let (ciphertext, shared) =
         x_wing::EncapsulationKey::try_from(&public.0[..]).unwrap().encapsulate_deterministic(&[9; 64].into());
-    assert!(gives(key.decapsulate(&ciphertext).ok(), &shared));
+    assert!(check_result_if_some(key.decapsulate(&ciphertext).ok(), &shared));
 }

@@ -5,24 +5,24 @@
 
 mod statement;
 
-pub use statement::{CeremonyKey, Distrust, Presence, SignedCeremonyKey};
+pub use statement::{CeremonyKey, PresenceProof, SignedCeremonyKey, UntrustedCeremony};
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::sha256;
 use crate::custody::consent;
 use crate::custody::share::{self, Share, ShareContext, ShareError};
-use crate::custody::transcript::Presented;
-use crate::error::words;
-use crate::member_list::{Custodians, Holder};
+use crate::custody::transcript::PresentedShare;
+use crate::error::labeled_enum;
+use crate::member_list::{Custodians, ShareHolder};
 use crate::name::{CeremonyId, Identity, NodeId, Signature};
 use crate::secret::Secret32;
 use crate::time::UnixMs;
 use std::collections::BTreeSet;
 use std::fmt;
 
-words! {
+labeled_enum! {
     /// Why a share was not accepted.
-    ShareWhy {
+    ShareRefusalReason {
         Expired = 1 "expired",
         WrongCeremony = 2 "wrong_ceremony",
         /// The bearer holds no share of this cluster.
@@ -54,7 +54,7 @@ pub struct ShareRefused {
     pub holder: Option<Identity>,
     /// The caller that offered the share.
     pub bearer: Identity,
-    pub why: ShareWhy,
+    pub reason: ShareRefusalReason,
 }
 
 impl fmt::Display for ShareRefused {
@@ -64,18 +64,18 @@ impl fmt::Display for ShareRefused {
             Some(holder) if *holder != self.bearer => write!(f, ", held by {holder}: ")?,
             Some(_) | None => f.write_str(": ")?,
         }
-        f.write_str(match self.why {
-            ShareWhy::Expired => "the ceremony has expired; start another one",
-            ShareWhy::WrongCeremony => "it was offered to another ceremony",
-            ShareWhy::NotACustodian => "this person holds no share of this cluster",
-            ShareWhy::WrongIndex => "no share has that number, or the file holds another one",
-            ShareWhy::NotTheHolder => "another custodian holds the share with that number",
-            ShareWhy::Duplicate => "it was accepted before, and need not be given again",
-            ShareWhy::Complete => "enough shares had arrived already",
-            ShareWhy::Unreadable => "it is not encrypted to this ceremony's key",
-            ShareWhy::Foreign => "it belongs to another cluster or region, or is an older or a newer share than those that open this one",
-            ShareWhy::Forged => "it is not the share that was dealt",
-            ShareWhy::WrongProof => {
+        f.write_str(match self.reason {
+            ShareRefusalReason::Expired => "the ceremony has expired; start another one",
+            ShareRefusalReason::WrongCeremony => "it was offered to another ceremony",
+            ShareRefusalReason::NotACustodian => "this person holds no share of this cluster",
+            ShareRefusalReason::WrongIndex => "no share has that number, or the file holds another one",
+            ShareRefusalReason::NotTheHolder => "another custodian holds the share with that number",
+            ShareRefusalReason::Duplicate => "it was accepted before, and need not be given again",
+            ShareRefusalReason::Complete => "enough shares had arrived already",
+            ShareRefusalReason::Unreadable => "it is not encrypted to this ceremony's key",
+            ShareRefusalReason::Foreign => "it belongs to another cluster or region, or is an older or a newer share than those that open this one",
+            ShareRefusalReason::Forged => "it is not the share that was dealt",
+            ShareRefusalReason::WrongProof => {
                 "the proof was not made with this share, for this ceremony, by this bearer: is the file an older or a newer share?"
             }
         })
@@ -85,7 +85,7 @@ impl fmt::Display for ShareRefused {
 impl std::error::Error for ShareRefused {}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Accepted {
+pub struct AcceptedShare {
     pub index: u8,
     pub holder: Identity,
     /// The caller that offered the share: always the holder.
@@ -93,12 +93,12 @@ pub struct Accepted {
     /// By the host's clock.
     pub time: UnixMs,
     /// True if the share must not be forwarded to another ceremony.
-    pub stays: bool,
+    pub no_forwarding: bool,
 }
 
 /// The state of a ceremony. It contains no secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct CeremonyProgress {
     pub id: CeremonyId,
     pub host: NodeId,
     /// How many shares open the cluster.
@@ -109,23 +109,28 @@ pub struct Progress {
     /// By the host's clock.
     pub expires: UnixMs,
     /// In the order of arrival.
-    pub accepted: Vec<Accepted>,
+    pub accepted: Vec<AcceptedShare>,
     /// Holders whose shares have not been accepted.
     pub missing: Vec<Identity>,
     pub complete: bool,
 }
 
-impl Progress {
-    fn of(key: &CeremonyKey, holders: &[Holder], threshold: u8, accepted: Vec<Accepted>) -> Progress {
-        let came = |h: &&Holder| !accepted.iter().any(|a| a.index == h.index);
-        Progress {
+impl CeremonyProgress {
+    fn new(
+        key: &CeremonyKey,
+        holders: &[ShareHolder],
+        threshold: u8,
+        accepted: Vec<AcceptedShare>,
+    ) -> CeremonyProgress {
+        let is_missing = |h: &&ShareHolder| !accepted.iter().any(|a| a.index == h.index);
+        CeremonyProgress {
             id: key.id(),
             host: key.host,
             threshold,
             opener: key.opener.clone(),
             opened: key.opened,
             expires: key.expires,
-            missing: holders.iter().filter(came).map(|h| h.keys.identity.clone()).collect(),
+            missing: holders.iter().filter(is_missing).map(|h| h.keys.identity.clone()).collect(),
             complete: accepted.len() >= usize::from(threshold),
             accepted,
         }
@@ -133,47 +138,58 @@ impl Progress {
 
     /// Rebuilds the progress from the shares that a host reports. A share counts only with its holder's signatures.
     /// None if anything does not verify.
-    pub fn told(key: &CeremonyKey, custodians: &Custodians, presented: &[Presented]) -> Option<Progress> {
+    pub fn from_reported_shares(
+        key: &CeremonyKey,
+        custodians: &Custodians,
+        presented: &[PresentedShare],
+    ) -> Option<CeremonyProgress> {
         if presented.len() > custodians.holders.len() {
             return None;
         }
-        let accepted = |one: &Presented| {
+        let accepted = |one: &PresentedShare| {
             let holder = custodians.holders.iter().find(|holder| holder.index == one.index)?;
             let identity = &holder.keys.identity;
-            let (holder, bearer) = (identity.clone(), one.shown.by(key, holder).then(|| identity.clone())?);
-            Some(Accepted { index: one.index, holder, bearer, time: one.time, stays: one.shown.presence.stays })
+            let (holder, bearer) =
+                (identity.clone(), one.possession.is_signed_by(key, holder).then(|| identity.clone())?);
+            Some(AcceptedShare {
+                index: one.index,
+                holder,
+                bearer,
+                time: one.time,
+                no_forwarding: one.possession.presence.no_forwarding,
+            })
         };
         let accepted = presented.iter().map(accepted).collect::<Option<Vec<_>>>()?;
         let indices: BTreeSet<u8> = accepted.iter().map(|one| one.index).collect();
-        let true_ones = indices.len() == accepted.len() && key.custodians == sha256(&[&custodians.to_bytes()]);
-        true_ones.then(|| Progress::of(key, &custodians.holders, custodians.threshold, accepted))
+        let is_valid = indices.len() == accepted.len() && key.custodians == sha256(&[&custodians.to_bytes()]);
+        is_valid.then(|| CeremonyProgress::new(key, &custodians.holders, custodians.threshold, accepted))
     }
 }
 
 /// The two signatures by which a bearer shows that a share is theirs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct PossessionProof {
     /// Made with the share's proof key, over [`CeremonyKey::challenge`].
     pub proof: Signature,
     /// Made with the bearer's own key.
-    pub presence: Presence,
+    pub presence: PresenceProof,
 }
 
-impl Shown {
+impl PossessionProof {
     /// True if `holder` made both signatures for the ceremony of `key`.
-    pub fn by(&self, key: &CeremonyKey, holder: &Holder) -> bool {
+    pub fn is_signed_by(&self, key: &CeremonyKey, holder: &ShareHolder) -> bool {
         let challenge = key.challenge(holder.index, &holder.keys.identity);
-        share::verify_proof(&holder.proof_key, &challenge, &self.proof) && self.presence.is_shown(key, holder)
+        share::verify_proof(&holder.proof_key, &challenge, &self.proof) && self.presence.is_signed_by(key, holder)
     }
 }
 
-impl Canonical for Shown {
+impl Canonical for PossessionProof {
     fn write(&self, w: &mut Writer) {
         w.raw(&self.proof.0);
         self.presence.write(w);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Shown { proof: Signature::read(r)?, presence: Presence::read(r)? })
+        Ok(PossessionProof { proof: Signature::read(r)?, presence: PresenceProof::read(r)? })
     }
 }
 
@@ -182,26 +198,34 @@ pub struct Ceremony {
     key: CeremonyKey,
     context: ShareContext,
     id: CeremonyId,
-    holders: Vec<Holder>,
-    accepted: Vec<Accepted>,
+    holders: Vec<ShareHolder>,
+    accepted: Vec<AcceptedShare>,
     /// In the order of `accepted`. Kept when the shares are wiped.
-    shown: Vec<Shown>,
+    possession_proofs: Vec<PossessionProof>,
     shares: Vec<Share>,
 }
 
 impl Ceremony {
     /// If the custodians record is not a valid result of dealing shares.
     pub fn open(key: CeremonyKey, custodians: &Custodians) -> Result<Ceremony, ShareError> {
-        let (context, id) = (ShareContext::of(key.lineage, custodians)?, key.id());
+        let (context, id) = (ShareContext::from_custodians(key.lineage, custodians)?, key.id());
         let holders = custodians.holders.clone();
-        Ok(Ceremony { key, context, id, holders, accepted: Vec::new(), shown: Vec::new(), shares: Vec::new() })
+        Ok(Ceremony {
+            key,
+            context,
+            id,
+            holders,
+            accepted: Vec::new(),
+            possession_proofs: Vec::new(),
+            shares: Vec::new(),
+        })
     }
 
     pub fn key(&self) -> &CeremonyKey {
         &self.key
     }
 
-    pub fn expired(&self, now: UnixMs) -> bool {
+    pub fn is_expired(&self, now: UnixMs) -> bool {
         self.key.expires <= now
     }
 
@@ -209,21 +233,23 @@ impl Ceremony {
     ///
     /// # Errors
     /// Why the share was refused, and who holds it. The ceremony is then unchanged.
-    pub fn offer(
+    pub fn offer_share(
         &mut self,
         now: UnixMs,
         ceremony: &CeremonyId,
         bearer: &Identity,
         index: u8,
         share: Share,
-        shown: &Shown,
-    ) -> Result<Progress, ShareRefused> {
-        let holder = self.expect(now, ceremony, bearer, index)?;
-        self.check(holder, index, &share, shown).map_err(|why| self.refuse(index, bearer, why))?;
-        let (holder, bearer, stays) = (holder.keys.identity.clone(), bearer.clone(), shown.presence.stays);
-        let accepted = Accepted { index, holder, bearer, time: now, stays };
+        possession: &PossessionProof,
+    ) -> Result<CeremonyProgress, ShareRefused> {
+        let holder = self.precheck_offer(now, ceremony, bearer, index)?;
+        self.verify_offered_share(holder, index, &share, possession)
+            .map_err(|reason| self.build_refusal(index, bearer, reason))?;
+        let (holder, bearer, no_forwarding) =
+            (holder.keys.identity.clone(), bearer.clone(), possession.presence.no_forwarding);
+        let accepted = AcceptedShare { index, holder, bearer, time: now, no_forwarding };
         self.accepted.push(accepted);
-        self.shown.push(shown.clone());
+        self.possession_proofs.push(possession.clone());
         self.shares.push(share);
         Ok(self.progress())
     }
@@ -233,35 +259,41 @@ impl Ceremony {
     ///
     /// # Errors
     /// As for [`Ceremony::offer_share`].
-    pub fn expect(
+    pub fn precheck_offer(
         &self,
         now: UnixMs,
         ceremony: &CeremonyId,
         bearer: &Identity,
         index: u8,
-    ) -> Result<&Holder, ShareRefused> {
-        self.wanted(now, ceremony, bearer, index).map_err(|why| self.refuse(index, bearer, why))
+    ) -> Result<&ShareHolder, ShareRefused> {
+        self.check_share_is_needed(now, ceremony, bearer, index)
+            .map_err(|reason| self.build_refusal(index, bearer, reason))
     }
 
     /// A refusal that names the holder of share `index`.
-    pub fn refuse(&self, index: u8, bearer: &Identity, why: ShareWhy) -> ShareRefused {
-        consent::refusal(&self.holders, index, bearer, why)
+    pub fn build_refusal(&self, index: u8, bearer: &Identity, reason: ShareRefusalReason) -> ShareRefused {
+        consent::build_refusal(&self.holders, index, bearer, reason)
     }
 
-    pub fn progress(&self) -> Progress {
-        Progress::of(&self.key, &self.holders, self.context.threshold(), self.accepted.clone())
+    pub fn progress(&self) -> CeremonyProgress {
+        CeremonyProgress::new(&self.key, &self.holders, self.context.threshold(), self.accepted.clone())
     }
 
     /// The accepted shares, each with its bearer's [`PresenceProof`]. Empty after [`Ceremony::combine_shares`].
-    pub fn shares(&self) -> impl Iterator<Item = (&Accepted, &Share, &Presence)> {
-        let each = self.accepted.iter().zip(&self.shares).zip(&self.shown);
-        each.map(|((accepted, share), shown)| (accepted, share, &shown.presence))
+    pub fn shares(&self) -> impl Iterator<Item = (&AcceptedShare, &Share, &PresenceProof)> {
+        let each = self.accepted.iter().zip(&self.shares).zip(&self.possession_proofs);
+        each.map(|((accepted, share), possession)| (accepted, share, &possession.presence))
     }
 
     /// Which custodian offered which share, for the transcript.
-    pub fn presented(&self) -> Vec<Presented> {
-        let each = self.accepted.iter().zip(&self.shown);
-        each.map(|(one, shown)| Presented { index: one.index, time: one.time, shown: shown.clone() }).collect()
+    pub fn presented_shares(&self) -> Vec<PresentedShare> {
+        let each = self.accepted.iter().zip(&self.possession_proofs);
+        each.map(|(one, possession)| PresentedShare {
+            index: one.index,
+            time: one.time,
+            possession: possession.clone(),
+        })
+        .collect()
     }
 
     pub fn is_complete(&self) -> bool {
@@ -269,7 +301,7 @@ impl Ceremony {
     }
 
     /// Combines the shares into the unsealing secret and wipes them. None if shares are missing, or if this was done before.
-    pub fn complete(&mut self) -> Option<Result<Secret32, ShareError>> {
+    pub fn combine_shares(&mut self) -> Option<Result<Secret32, ShareError>> {
         if !self.is_complete() || self.shares.is_empty() {
             return None;
         }
@@ -281,42 +313,54 @@ impl Ceremony {
         &self.context
     }
 
-    fn holder(&self, index: u8) -> Option<&Holder> {
+    fn holder(&self, index: u8) -> Option<&ShareHolder> {
         self.holders.iter().find(|h| h.index == index)
     }
 
-    fn wanted(&self, now: UnixMs, id: &CeremonyId, bearer: &Identity, index: u8) -> Result<&Holder, ShareWhy> {
-        if self.expired(now) {
-            return Err(ShareWhy::Expired);
+    fn check_share_is_needed(
+        &self,
+        now: UnixMs,
+        id: &CeremonyId,
+        bearer: &Identity,
+        index: u8,
+    ) -> Result<&ShareHolder, ShareRefusalReason> {
+        if self.is_expired(now) {
+            return Err(ShareRefusalReason::Expired);
         }
         if *id != self.id {
-            return Err(ShareWhy::WrongCeremony);
+            return Err(ShareRefusalReason::WrongCeremony);
         }
         if !self.holders.iter().any(|h| h.keys.identity == *bearer) {
-            return Err(ShareWhy::NotACustodian);
+            return Err(ShareRefusalReason::NotACustodian);
         }
-        let holder = self.holder(index).ok_or(ShareWhy::WrongIndex)?;
+        let holder = self.holder(index).ok_or(ShareRefusalReason::WrongIndex)?;
         if holder.keys.identity != *bearer {
-            return Err(ShareWhy::NotTheHolder);
+            return Err(ShareRefusalReason::NotTheHolder);
         }
         if self.accepted.iter().any(|a| a.index == index) {
-            return Err(ShareWhy::Duplicate);
+            return Err(ShareRefusalReason::Duplicate);
         }
-        if self.is_complete() { Err(ShareWhy::Complete) } else { Ok(holder) }
+        if self.is_complete() { Err(ShareRefusalReason::Complete) } else { Ok(holder) }
     }
 
-    fn check(&self, holder: &Holder, index: u8, share: &Share, shown: &Shown) -> Result<(), ShareWhy> {
+    fn verify_offered_share(
+        &self,
+        holder: &ShareHolder,
+        index: u8,
+        share: &Share,
+        possession: &PossessionProof,
+    ) -> Result<(), ShareRefusalReason> {
         if share.index() != index {
-            return Err(ShareWhy::WrongIndex);
+            return Err(ShareRefusalReason::WrongIndex);
         }
-        share.check(&self.context, &self.holders).map_err(|error| match error {
-            ShareError::Foreign(_) => ShareWhy::Foreign,
-            ShareError::Unheld(_) => ShareWhy::WrongIndex,
-            ShareError::Duplicate(_) => ShareWhy::Duplicate,
-            ShareError::Forged(_) | ShareError::Bounds | ShareError::TooFew { .. } => ShareWhy::Forged,
+        share.verify_digest(&self.context, &self.holders).map_err(|error| match error {
+            ShareError::Foreign(_) => ShareRefusalReason::Foreign,
+            ShareError::Unheld(_) => ShareRefusalReason::WrongIndex,
+            ShareError::Duplicate(_) => ShareRefusalReason::Duplicate,
+            ShareError::Forged(_) | ShareError::Bounds | ShareError::TooFew { .. } => ShareRefusalReason::Forged,
         })?;
-        let proven = shown.by(&self.key, holder);
-        if proven { Ok(()) } else { Err(ShareWhy::WrongProof) }
+        let proven = possession.is_signed_by(&self.key, holder);
+        if proven { Ok(()) } else { Err(ShareRefusalReason::WrongProof) }
     }
 }
 

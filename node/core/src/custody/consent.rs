@@ -3,9 +3,9 @@
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto;
-use crate::custody::ceremony::{ShareRefused, ShareWhy};
+use crate::custody::ceremony::{ShareRefusalReason, ShareRefused};
 use crate::custody::share::{self, Share};
-use crate::member_list::{Custodians, Holder};
+use crate::member_list::{Custodians, ShareHolder};
 use crate::name::{Digest, Identity, Signature};
 use crate::time::UnixMs;
 
@@ -18,96 +18,109 @@ pub struct Consent {
     /// Made with the share's proof key, over the challenge: the subject's digest, the index, the holder.
     pub signature: Signature,
     /// Made with the holder's own key, over the same challenge in its own domain.
-    pub own: Signature,
+    pub own_key_signature: Signature,
 }
 
 impl Consent {
     /// Signs the digest `subject` for the holder of a share. `sign_with_own_key` signs with the holder's own key.
-    pub fn sign(matter: &Digest, share: &Share, holder: &Identity, own: impl FnOnce(&[u8]) -> Signature) -> Consent {
-        let (index, challenge) = (share.index(), challenge(matter, share.index(), holder));
-        Consent { index, signature: share.prove(&challenge), own: own(&own_word(&challenge)) }
+    pub fn sign(
+        subject: &Digest,
+        share: &Share,
+        holder: &Identity,
+        sign_with_own_key: impl FnOnce(&[u8]) -> Signature,
+    ) -> Consent {
+        let (index, challenge) = (share.index(), challenge(subject, share.index(), holder));
+        Consent {
+            index,
+            signature: share.prove(&challenge),
+            own_key_signature: sign_with_own_key(&own_key_signed_bytes(&challenge)),
+        }
     }
 }
 
 impl Canonical for Consent {
     fn write(&self, w: &mut Writer) {
-        w.u8(self.index).raw(&self.signature.0).raw(&self.own.0);
+        w.u8(self.index).raw(&self.signature.0).raw(&self.own_key_signature.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Consent { index: r.u8()?, signature: Signature::read(r)?, own: Signature::read(r)? })
+        Ok(Consent { index: r.u8()?, signature: Signature::read(r)?, own_key_signature: Signature::read(r)? })
     }
 }
 
 /// When a custodian signed, by the clock of the node that received the signature. For display only: it is not signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Came {
+pub struct ConsentArrival {
     /// Number of the custodian's share.
     pub index: u8,
     pub time: UnixMs,
 }
 
-impl Canonical for Came {
+impl Canonical for ConsentArrival {
     fn write(&self, w: &mut Writer) {
         w.u8(self.index).u64(self.time.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Came { index: r.u8()?, time: UnixMs(r.u64()?) })
+        Ok(ConsentArrival { index: r.u8()?, time: UnixMs(r.u64()?) })
     }
 }
 
 /// The custodians that have signed, in the order of arrival, and those that have not, in the order of their indices.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Roll<'a> {
+pub struct ConsentTally<'a> {
     pub signed: Vec<(&'a Identity, UnixMs)>,
     pub missing: Vec<&'a Identity>,
 }
 
-impl<'a> Roll<'a> {
+impl<'a> ConsentTally<'a> {
     /// Divides the custodians by whether their signatures have arrived.
-    pub fn call(custodians: &'a Custodians, came: &[Came]) -> Roll<'a> {
-        let name = |holder: &'a Holder| &holder.keys.identity;
-        let signed = came.iter().filter_map(|one| Some((name(holder_of(custodians, one.index)?), one.time))).collect();
-        let has = |holder: &&Holder| came.iter().any(|one| one.index == holder.index);
-        Roll { signed, missing: custodians.holders.iter().filter(|holder| !has(holder)).map(name).collect() }
+    pub fn new(custodians: &'a Custodians, arrivals: &[ConsentArrival]) -> ConsentTally<'a> {
+        let name = |holder: &'a ShareHolder| &holder.keys.identity;
+        let signed =
+            arrivals.iter().filter_map(|one| Some((name(find_holder(custodians, one.index)?), one.time))).collect();
+        let has_signed = |holder: &&ShareHolder| arrivals.iter().any(|one| one.index == holder.index);
+        ConsentTally {
+            signed,
+            missing: custodians.holders.iter().filter(|holder| !has_signed(holder)).map(name).collect(),
+        }
     }
 }
 
 /// The bytes that the holder of share `index` signs with it to agree to `subject`: see `Share::prove`.
-fn challenge(matter: &Digest, index: u8, holder: &Identity) -> Vec<u8> {
+fn challenge(subject: &Digest, index: u8, holder: &Identity) -> Vec<u8> {
     let mut w = Writer::default();
-    w.raw(&matter.0).u8(index);
+    w.raw(&subject.0).u8(index);
     holder.write(&mut w);
     w.into_bytes()
 }
 
 /// The bytes that the holder signs with their own key.
-fn own_word(challenge: &[u8]) -> Vec<u8> {
+fn own_key_signed_bytes(challenge: &[u8]) -> Vec<u8> {
     [DOMAIN, challenge].concat()
 }
 
 /// True if at least `required` custodians have signed, each once and in the order of their indices, and all signatures
 /// are valid.
-pub fn is_agreed(matter: &Digest, custodians: &Custodians, consents: &[Consent], wanted: usize) -> bool {
+pub fn has_enough_consents(subject: &Digest, custodians: &Custodians, consents: &[Consent], required: usize) -> bool {
     let signed = |consent: &Consent| {
-        holder_of(custodians, consent.index).is_some_and(|holder| is_signed(matter, holder, consent))
+        find_holder(custodians, consent.index).is_some_and(|holder| is_signed_by(subject, holder, consent))
     };
     let once = consents.is_sorted_by(|a, b| a.index < b.index);
-    wanted > 0 && consents.len() >= wanted && once && consents.iter().all(signed)
+    required > 0 && consents.len() >= required && once && consents.iter().all(signed)
 }
 
 /// Like [`verify_and_add`], but a signature that is already there is no error. Returns true if the signature is new.
 ///
 /// # Errors
 /// As for [`verify_and_add`], except for duplicates.
-pub fn add_once(
-    matter: &Digest,
+pub fn add_if_new(
+    subject: &Digest,
     custodians: &Custodians,
     consents: &mut Vec<Consent>,
     bearer: &Identity,
     consent: Consent,
 ) -> Result<bool, ShareRefused> {
-    match add(matter, custodians, consents, bearer, consent) {
-        Err(refused) if refused.why == ShareWhy::Duplicate => Ok(false),
+    match verify_and_add(subject, custodians, consents, bearer, consent) {
+        Err(refused) if refused.reason == ShareRefusalReason::Duplicate => Ok(false),
         other => other.map(|()| true),
     }
 }
@@ -116,23 +129,23 @@ pub fn add_once(
 ///
 /// # Errors
 /// Why the signature does not count. `consents` is then unchanged.
-pub fn add(
-    matter: &Digest,
+pub fn verify_and_add(
+    subject: &Digest,
     custodians: &Custodians,
     consents: &mut Vec<Consent>,
     bearer: &Identity,
     consent: Consent,
 ) -> Result<(), ShareRefused> {
     let known = custodians.holders.iter().any(|holder| holder.keys.identity == *bearer);
-    let why = match holder_of(custodians, consent.index) {
-        _ if !known => Some(ShareWhy::NotACustodian),
-        None => Some(ShareWhy::WrongIndex),
-        Some(holder) if holder.keys.identity != *bearer => Some(ShareWhy::NotTheHolder),
-        Some(_) if consents.iter().any(|known| known.index == consent.index) => Some(ShareWhy::Duplicate),
-        Some(holder) => (!is_signed(matter, holder, &consent)).then_some(ShareWhy::WrongProof),
+    let reason = match find_holder(custodians, consent.index) {
+        _ if !known => Some(ShareRefusalReason::NotACustodian),
+        None => Some(ShareRefusalReason::WrongIndex),
+        Some(holder) if holder.keys.identity != *bearer => Some(ShareRefusalReason::NotTheHolder),
+        Some(_) if consents.iter().any(|known| known.index == consent.index) => Some(ShareRefusalReason::Duplicate),
+        Some(holder) => (!is_signed_by(subject, holder, &consent)).then_some(ShareRefusalReason::WrongProof),
     };
-    if let Some(why) = why {
-        return Err(refusal(&custodians.holders, consent.index, bearer, why));
+    if let Some(reason) = reason {
+        return Err(build_refusal(&custodians.holders, consent.index, bearer, reason));
     }
     let at = consents.partition_point(|known| known.index < consent.index);
     consents.insert(at, consent);
@@ -140,17 +153,22 @@ pub fn add(
 }
 
 /// A refusal that names the holder of share `index`.
-pub fn refusal(holders: &[Holder], index: u8, bearer: &Identity, why: ShareWhy) -> ShareRefused {
+pub fn build_refusal(
+    holders: &[ShareHolder],
+    index: u8,
+    bearer: &Identity,
+    reason: ShareRefusalReason,
+) -> ShareRefused {
     let holder = holders.iter().find(|one| one.index == index).map(|holder| holder.keys.identity.clone());
-    ShareRefused { index, holder, bearer: bearer.clone(), why }
+    ShareRefused { index, holder, bearer: bearer.clone(), reason }
 }
 
-fn holder_of(custodians: &Custodians, index: u8) -> Option<&Holder> {
+fn find_holder(custodians: &Custodians, index: u8) -> Option<&ShareHolder> {
     custodians.holders.iter().find(|holder| holder.index == index)
 }
 
-fn is_signed(matter: &Digest, holder: &Holder, consent: &Consent) -> bool {
-    let challenge = challenge(matter, holder.index, &holder.keys.identity);
+fn is_signed_by(subject: &Digest, holder: &ShareHolder, consent: &Consent) -> bool {
+    let challenge = challenge(subject, holder.index, &holder.keys.identity);
     share::verify_proof(&holder.proof_key, &challenge, &consent.signature)
-        && crypto::verify(&holder.keys.signing, &own_word(&challenge), &consent.own)
+        && crypto::verify(&holder.keys.signing, &own_key_signed_bytes(&challenge), &consent.own_key_signature)
 }

@@ -19,13 +19,13 @@ const DOMAIN: &[u8] = b"claviger/v1/duties\0";
 
 impl CustodianKeys {
     /// Signs the duties, and returns the custodian's public keys.
-    pub fn sworn(identity: Identity, recipient: String, key: &SigningKey) -> CustodianKeys {
+    pub fn with_signed_duties(identity: Identity, recipient: String, key: &SigningKey) -> CustodianKeys {
         let duties = crypto::sign(key, &signed_bytes(&identity, &recipient, DUTIES));
-        CustodianKeys { identity, recipient, signing: key.public(), duties }
+        CustodianKeys { identity, recipient, signing: key.public_key(), duties }
     }
 
     /// True if the custodian signed this text.
-    pub fn has_sworn(&self, duties: &str) -> bool {
+    pub fn has_signed_duties(&self, duties: &str) -> bool {
         crypto::verify(&self.signing, &signed_bytes(&self.identity, &self.recipient, duties), &self.duties)
     }
 }
@@ -34,10 +34,10 @@ fn signed_bytes(identity: &Identity, recipient: &str, duties: &str) -> Vec<u8> {
     let mut w = Writer::default();
     w.raw(DOMAIN);
     identity.write(&mut w);
-    w.lp(recipient.as_bytes()).lp(duties.as_bytes());
+    w.len_prefixed(recipient.as_bytes()).len_prefixed(duties.as_bytes());
     w.into_bytes()
 }
 
 /// An invalid signature, for test keys that receive no share.
 #[cfg(test)]
-pub(crate) const UNSWORN: Signature = Signature([0; 64]);
+pub(crate) const INVALID_DUTIES_SIGNATURE: Signature = Signature([0; 64]);

@@ -3,13 +3,13 @@
 
 mod halves;
 
-pub use halves::{Half, Halves};
+pub use halves::{RootKeyHalf, RootKeyHalves};
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::crypto::{equal, sha256};
+use crate::crypto::{constant_time_eq, sha256};
 use crate::custody::share::ShareContext;
 use crate::drbg::Drbg;
-use crate::kdf::{self, Ctx, SU_BYTES, label};
+use crate::kdf::{self, KdfContext, SU_BYTES, label};
 use crate::kem::{self, KemPublic, KemSecret, SealedBox};
 use crate::name::{Digest, Lineage, NodeId};
 use crate::record::{RecordKey, Table};
@@ -25,14 +25,14 @@ const LOCKED_BYTES: usize = 32 + SU_BYTES;
 pub const HSM_LOCKED_BYTES_MAX: usize = 512;
 
 /// The root key R and its number r.
-pub struct Root {
+pub struct RootKey {
     number: u32,
     key: Secret32,
 }
 
-impl Root {
+impl RootKey {
     pub fn new(number: u32, key: Secret32) -> Self {
-        Root { number, key }
+        RootKey { number, key }
     }
 
     pub fn number(&self) -> u32 {
@@ -45,14 +45,14 @@ impl Root {
     }
 
     /// A copy, for an unseal that continues with a renewed keyring.
-    pub fn copy(&self) -> Root {
+    pub fn copy(&self) -> RootKey {
         let key = Secret32::copy_from(self.key.expose()).expect("a 32-byte key is as wide as a 32-byte key");
-        Root { number: self.number, key }
+        RootKey { number: self.number, key }
     }
 
     /// C_R = KDF(R, "claviger/v1/root-commit", lineage r): detects a wrong R at once, and reveals nothing about the right one.
     pub fn commitment(&self, lineage: &Lineage) -> Digest {
-        let ctx = Ctx::new().fixed(&lineage.0).u32(self.number);
+        let ctx = KdfContext::new().fixed_width(&lineage.0).u32(self.number);
         Digest(*kdf::derive::<32>(&self.key, label::ROOT_COMMIT, &ctx).expose())
     }
 }
@@ -79,7 +79,7 @@ pub enum SlotKind {
 
 impl SlotKind {
     /// Tag and share epoch; 0 if there are no shares.
-    fn code(self) -> (u8, u32) {
+    fn tag_and_epoch(self) -> (u8, u32) {
         match self {
             SlotKind::Custodians { epoch } => (1, epoch),
             SlotKind::Static => (2, 0),
@@ -87,17 +87,17 @@ impl SlotKind {
         }
     }
 
-    fn read_locked(self, r: &mut Reader<'_>) -> Result<Vec<u8>, Malformed> {
+    fn read_locked_seed(self, r: &mut Reader<'_>) -> Result<Vec<u8>, Malformed> {
         match self {
             SlotKind::Custodians { .. } | SlotKind::Static => Ok(r.raw(LOCKED_BYTES)?.to_vec()),
-            SlotKind::Hsm { .. } => Ok(r.lp(HSM_LOCKED_BYTES_MAX)?.to_vec()),
+            SlotKind::Hsm { .. } => Ok(r.len_prefixed(HSM_LOCKED_BYTES_MAX)?.to_vec()),
         }
     }
 }
 
 impl Canonical for SlotKind {
     fn write(&self, w: &mut Writer) {
-        let (tag, epoch) = self.code();
+        let (tag, epoch) = self.tag_and_epoch();
         w.u8(tag).u32(epoch);
         if let SlotKind::Hsm { node, seal_epoch } = self {
             w.u64(node.0).u64(*seal_epoch);
@@ -118,13 +118,14 @@ pub struct SlotKek(Secret32);
 
 impl SlotKek {
     /// Derives L from the unsealing secret U: KDF(U, "claviger/v1/locker", lineage region epoch slot).
-    pub fn custodians(unsealing: &Secret32, sharing: &ShareContext, slot: u32) -> Self {
-        let ctx = Ctx::new().fixed(&sharing.lineage().0).lp(sharing.region().as_str().as_bytes());
+    pub fn from_unsealing_secret(unsealing: &Secret32, sharing: &ShareContext, slot: u32) -> Self {
+        let ctx =
+            KdfContext::new().fixed_width(&sharing.lineage().0).len_prefixed(sharing.region().as_str().as_bytes());
         SlotKek(kdf::derive(unsealing, label::LOCKER, &ctx.u32(sharing.epoch()).u32(slot)))
     }
 
     /// The bytes of a key file, unchanged.
-    pub fn static_key(file: Secret32) -> Self {
+    pub fn from_static_key(file: Secret32) -> Self {
         SlotKek(file)
     }
 }
@@ -138,25 +139,25 @@ pub struct KeySlot {
     /// The public half of its KEM pair. To seal a new R, use the copy in the keyring, not this one.
     pub public: KemPublic,
     /// The secret half: SU under L, or encrypted by the HSM.
-    locked: Vec<u8>,
+    locked_seed: Vec<u8>,
     /// Number r of the root key inside.
     pub root: u32,
     /// True if a half of R is inside. The slots of the other kind then hold the other half.
-    pub half: bool,
+    pub holds_half: bool,
     /// R or its half, sealed to `public`.
     sealed: SealedBox,
 }
 
 /// An unfinished slot: its KEM pair is generated, but the secret half is not locked yet.
-pub struct NewSlot {
+pub struct UnfinishedSlot {
     number: u32,
     kind: SlotKind,
     pair: KemSecret,
 }
 
-impl NewSlot {
+impl UnfinishedSlot {
     pub fn generate(number: u32, kind: SlotKind, drbg: &mut Drbg) -> Self {
-        NewSlot { number, kind, pair: KemSecret::from_seed(Secret32::of(drbg.fresh())) }
+        UnfinishedSlot { number, kind, pair: KemSecret::from_seed(Secret32::from_fresh(drbg.fresh())) }
     }
 
     /// The secret half, which must be locked.
@@ -165,83 +166,89 @@ impl NewSlot {
     }
 
     /// The lock must be bound to this context.
-    pub fn context(&self, lineage: &Lineage) -> Vec<u8> {
+    pub fn lock_context_bytes(&self, lineage: &Lineage) -> Vec<u8> {
         self.lock_ctx(lineage).as_slice().to_vec()
     }
 
     /// The finished slot, with this locked secret half, and with R inside.
-    pub fn locked(self, locked: Vec<u8>, root: &Root, lineage: &Lineage, drbg: &mut Drbg) -> KeySlot {
+    pub fn into_key_slot(self, locked_seed: Vec<u8>, root: &RootKey, lineage: &Lineage, drbg: &mut Drbg) -> KeySlot {
         let (number, kind, public) = (self.number, self.kind, self.pair.public());
         let sealed = seal_root(&public, number, root, lineage, drbg).expect("our own public key");
-        KeySlot { number, kind, public, locked, root: root.number, half: false, sealed }
+        KeySlot { number, kind, public, locked_seed, root: root.number, holds_half: false, sealed }
     }
 
-    fn lock_ctx(&self, lineage: &Lineage) -> Ctx {
+    fn lock_ctx(&self, lineage: &Lineage) -> KdfContext {
         lock_ctx(lineage, self.number, self.kind, &self.pair.public())
     }
 }
 
 impl KeySlot {
     /// Makes a slot with a new KEM pair, locked with `slot_kek`, and with R inside.
-    pub fn make(
+    pub fn generate(
         number: u32,
         kind: SlotKind,
         slot_kek: &SlotKek,
-        root: &Root,
+        root: &RootKey,
         lineage: &Lineage,
         drbg: &mut Drbg,
     ) -> Self {
-        let new = NewSlot::generate(number, kind, drbg);
+        let new = UnfinishedSlot::generate(number, kind, drbg);
         let ctx = new.lock_ctx(lineage);
         let locked = kdf::seal(&slot_kek.0, label::SLOT_LOCK, &ctx, new.seed().expose(), drbg.fresh());
-        new.locked(locked, root, lineage, drbg)
+        new.into_key_slot(locked, root, lineage, drbg)
     }
 
     /// Returns a copy of the slot that opens in seal epoch `current_epoch`. None if nothing changes: only an HSM's slot
     /// that holds all of R has a seal epoch to update.
-    pub fn armed(&self, now: u64) -> Option<Self> {
+    pub fn rearm(&self, current_epoch: u64) -> Option<Self> {
         match self.kind {
-            SlotKind::Hsm { node, seal_epoch } if seal_epoch != now && !self.half => {
-                Some(KeySlot { kind: SlotKind::Hsm { node, seal_epoch: now }, ..self.clone() })
+            SlotKind::Hsm { node, seal_epoch } if seal_epoch != current_epoch && !self.holds_half => {
+                Some(KeySlot { kind: SlotKind::Hsm { node, seal_epoch: current_epoch }, ..self.clone() })
             }
             SlotKind::Hsm { .. } | SlotKind::Custodians { .. } | SlotKind::Static => None,
         }
     }
 
     /// The same slot with a new R, sealed to the public half that the keyring has. None if that is not the slot's public half.
-    pub fn reseal(&self, public: &KemPublic, root: &Root, lineage: &Lineage, drbg: &mut Drbg) -> Option<Self> {
+    pub fn reseal(&self, public: &KemPublic, root: &RootKey, lineage: &Lineage, drbg: &mut Drbg) -> Option<Self> {
         if *public != self.public {
             return None;
         }
         let sealed = seal_root(public, self.number, root, lineage, drbg)?;
-        Some(KeySlot { root: root.number, half: false, sealed, ..self.clone() })
+        Some(KeySlot { root: root.number, holds_half: false, sealed, ..self.clone() })
     }
 
     /// Like [`KeySlot::reseal`], with the half of R for this kind of slot.
-    pub fn reseal_half(&self, public: &KemPublic, halves: &Halves, lineage: &Lineage, drbg: &mut Drbg) -> Option<Self> {
-        let held = halves.held_by(self.kind)?;
-        Some(KeySlot { half: true, ..self.reseal(public, &held.0, lineage, drbg)? })
+    pub fn reseal_half(
+        &self,
+        public: &KemPublic,
+        halves: &RootKeyHalves,
+        lineage: &Lineage,
+        drbg: &mut Drbg,
+    ) -> Option<Self> {
+        let held = halves.half_for_slot_kind(self.kind)?;
+        Some(KeySlot { holds_half: true, ..self.reseal(public, &held.0, lineage, drbg)? })
     }
 
     /// R, if the slot KEK is right and `commitment` (C_R of the cluster config) matches.
-    pub fn unlock(&self, slot_kek: &SlotKek, lineage: &Lineage, commitment: &Digest) -> Option<Root> {
-        self.unlock_with(self.seed(slot_kek, lineage)?.expose(), lineage, commitment)
+    pub fn unlock(&self, slot_kek: &SlotKek, lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
+        self.unlock_with_seed(self.unlock_seed(slot_kek, lineage)?.expose(), lineage, commitment)
     }
 
     /// The half of R inside, if the slot KEK is right. None if the slot holds all of R.
-    pub fn unlock_half(&self, slot_kek: &SlotKek, lineage: &Lineage) -> Option<Half> {
-        self.unlock_half_with(self.seed(slot_kek, lineage)?.expose(), lineage)
+    pub fn unlock_half(&self, slot_kek: &SlotKek, lineage: &Lineage) -> Option<RootKeyHalf> {
+        self.unlock_half_with_seed(self.unlock_seed(slot_kek, lineage)?.expose(), lineage)
     }
 
-    fn seed(&self, slot_kek: &SlotKek, lineage: &Lineage) -> Option<SecretBytes> {
+    fn unlock_seed(&self, slot_kek: &SlotKek, lineage: &Lineage) -> Option<SecretBytes> {
         let ctx = lock_ctx(lineage, self.number, self.kind, &self.public);
-        kdf::open(&slot_kek.0, label::SLOT_LOCK, &ctx, &self.locked)
+        kdf::open(&slot_kek.0, label::SLOT_LOCK, &ctx, &self.locked_seed)
     }
 
     /// The locked secret half for an HSM to unlock, and the context that it is bound to.
-    pub fn lock(&self, lineage: &Lineage) -> (Vec<u8>, Vec<u8>) {
+    pub fn locked_seed_and_context(&self, lineage: &Lineage) -> (Vec<u8>, Vec<u8>) {
         let ctx = lock_ctx(lineage, self.number, self.kind, &self.public);
-        (self.locked.clone(), ctx.as_slice().to_vec())
+        (self.locked_seed.clone(), ctx.as_slice().to_vec())
     }
 
     /// True if `seed` is the secret half.
@@ -250,24 +257,24 @@ impl KeySlot {
     }
 
     /// R, if `seed` is the secret half and `commitment` (C_R of the cluster config) matches.
-    pub fn unlock_with(&self, seed: &[u8], lineage: &Lineage, commitment: &Digest) -> Option<Root> {
-        let root = self.inside(seed, lineage)?;
-        equal(&root.commitment(lineage).0, &commitment.0).then_some(root)
+    pub fn unlock_with_seed(&self, seed: &[u8], lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
+        let root = self.open_with_seed(seed, lineage)?;
+        constant_time_eq(&root.commitment(lineage).0, &commitment.0).then_some(root)
     }
 
     /// The half of R inside, if `seed` is the secret half. None if the slot holds all of R.
-    pub fn unlock_half_with(&self, seed: &[u8], lineage: &Lineage) -> Option<Half> {
-        self.inside(seed, lineage).filter(|_| self.half).map(Half)
+    pub fn unlock_half_with_seed(&self, seed: &[u8], lineage: &Lineage) -> Option<RootKeyHalf> {
+        self.open_with_seed(seed, lineage).filter(|_| self.holds_half).map(RootKeyHalf)
     }
 
-    fn inside(&self, seed: &[u8], lineage: &Lineage) -> Option<Root> {
+    fn open_with_seed(&self, seed: &[u8], lineage: &Lineage) -> Option<RootKey> {
         let pair = KemSecret::from_seed(Secret32::copy_from(seed)?);
         let key = kem::open(&pair, label::SLOT_ROOT, &root_ctx(lineage, self.number, self.root), &self.sealed)?;
-        Some(Root { number: self.root, key: Secret32::copy_from(key.expose())? })
+        Some(RootKey { number: self.root, key: Secret32::copy_from(key.expose())? })
     }
 
-    pub fn key(&self) -> RecordKey {
-        RecordKey::numbered(Table::Slot, u64::from(self.number))
+    pub fn record_key(&self) -> RecordKey {
+        RecordKey::from_number(Table::Slot, u64::from(self.number))
     }
 }
 
@@ -278,41 +285,41 @@ pub fn slots_digest(slots: &[KeySlot]) -> Digest {
     sha256(&[w.as_slice()])
 }
 
-fn seal_root(public: &KemPublic, slot: u32, root: &Root, lineage: &Lineage, drbg: &mut Drbg) -> Option<SealedBox> {
+fn seal_root(public: &KemPublic, slot: u32, root: &RootKey, lineage: &Lineage, drbg: &mut Drbg) -> Option<SealedBox> {
     let ctx = root_ctx(lineage, slot, root.number);
     kem::seal_to(public, label::SLOT_ROOT, &ctx, root.key.expose(), drbg.fresh(), drbg.fresh())
 }
 
-fn lock_ctx(lineage: &Lineage, slot: u32, kind: SlotKind, public: &KemPublic) -> Ctx {
-    let (tag, epoch) = kind.code();
-    Ctx::new().fixed(&lineage.0).u32(slot).u8(tag).u32(epoch).fixed(&public.fingerprint().0)
+fn lock_ctx(lineage: &Lineage, slot: u32, kind: SlotKind, public: &KemPublic) -> KdfContext {
+    let (tag, epoch) = kind.tag_and_epoch();
+    KdfContext::new().fixed_width(&lineage.0).u32(slot).u8(tag).u32(epoch).fixed_width(&public.fingerprint().0)
 }
 
-fn root_ctx(lineage: &Lineage, slot: u32, root: u32) -> Ctx {
-    Ctx::new().fixed(&lineage.0).u32(slot).u32(root)
+fn root_ctx(lineage: &Lineage, slot: u32, root: u32) -> KdfContext {
+    KdfContext::new().fixed_width(&lineage.0).u32(slot).u32(root)
 }
 
 impl Canonical for KeySlot {
     fn write(&self, w: &mut Writer) {
-        w.u16(if self.half { FORMAT_HALF } else { FORMAT }).u32(self.number);
+        w.u16(if self.holds_half { FORMAT_HALF } else { FORMAT }).u32(self.number);
         self.kind.write(w);
         self.public.write(w);
         match self.kind {
-            SlotKind::Custodians { .. } | SlotKind::Static => w.raw(&self.locked),
-            SlotKind::Hsm { .. } => w.lp(&self.locked),
+            SlotKind::Custodians { .. } | SlotKind::Static => w.raw(&self.locked_seed),
+            SlotKind::Hsm { .. } => w.len_prefixed(&self.locked_seed),
         };
         w.u32(self.root);
         self.sealed.write(w);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let half = match r.u16()? {
+        let holds_half = match r.u16()? {
             FORMAT => false,
             FORMAT_HALF => true,
             _ => return Err(Malformed::Unknown),
         };
         let (number, kind, public) = (r.u32()?, SlotKind::read(r)?, KemPublic::read(r)?);
-        let locked = kind.read_locked(r)?;
-        Ok(KeySlot { number, kind, public, locked, root: r.u32()?, half, sealed: SealedBox::read(r)? })
+        let locked_seed = kind.read_locked_seed(r)?;
+        Ok(KeySlot { number, kind, public, locked_seed, root: r.u32()?, holds_half, sealed: SealedBox::read(r)? })
     }
 }
 

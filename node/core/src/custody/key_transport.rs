@@ -4,10 +4,10 @@
 use crate::codec::{Canonical, Writer};
 use crate::crypto::{self, SigningKey};
 use crate::custody::ceremony::CeremonyKey;
-use crate::custody::key_slot::Root;
+use crate::custody::key_slot::RootKey;
 use crate::custody::share::Share;
 use crate::drbg::Drbg;
-use crate::kdf::{self, Ctx, label};
+use crate::kdf::{self, KdfContext, label};
 use crate::kem::{self, KemPublic, KemSecret, SealedBox};
 use crate::name::{Identity, Lineage, NodeId, Signature, VerifyingKey};
 use crate::secret::Secret32;
@@ -29,8 +29,8 @@ pub fn open_share(key: &CeremonyKey, secret: &KemSecret, bearer: &Identity, inde
     Share::from_payload(payload.expose()).ok()
 }
 
-fn share_ctx(key: &CeremonyKey, bearer: &Identity, index: u8) -> Ctx {
-    Ctx::new().fixed(&key.digest().0).u8(index).lp(bearer.to_string().as_bytes())
+fn share_ctx(key: &CeremonyKey, bearer: &Identity, index: u8) -> KdfContext {
+    KdfContext::new().fixed_width(&key.digest().0).u8(index).len_prefixed(bearer.to_string().as_bytes())
 }
 
 /// A one-time key under which a node accepts the root key. The node signs it.
@@ -64,43 +64,48 @@ impl OneTimeKey {
         crypto::verify(identity, &self.signed_bytes(), signature)
     }
 
-    fn ctx(&self, root: u32) -> Ctx {
-        Ctx::new().fixed(&self.lineage.0).u64(self.to.0).u64(self.seal_epoch).fixed(&self.nonce).u32(root)
+    fn kdf_context(&self, root: u32) -> KdfContext {
+        KdfContext::new()
+            .fixed_width(&self.lineage.0)
+            .u64(self.to.0)
+            .u64(self.seal_epoch)
+            .fixed_width(&self.nonce)
+            .u32(root)
     }
 }
 
 /// Proves that a node has or had a root key, and reveals nothing about that key: KDF(R, "claviger/v1/root-holder", lineage r).
 /// The next root key goes only to nodes that had the one before. A stolen sealed node can prove its identity, but not this.
-pub struct Holding {
+pub struct RootKeyProver {
     number: u32,
     key: Secret32,
 }
 
-impl Holding {
-    pub fn of(root: &Root, lineage: &Lineage) -> Holding {
-        let ctx = Ctx::new().fixed(&lineage.0).u32(root.number());
-        Holding { number: root.number(), key: kdf::derive(root.key(), label::ROOT_HOLDER, &ctx) }
+impl RootKeyProver {
+    pub fn new(root: &RootKey, lineage: &Lineage) -> RootKeyProver {
+        let ctx = KdfContext::new().fixed_width(&lineage.0).u32(root.number());
+        RootKeyProver { number: root.number(), key: kdf::derive(root.key(), label::ROOT_HOLDER, &ctx) }
     }
 
     /// Number of the root key.
-    pub fn number(&self) -> u32 {
+    pub fn root_number(&self) -> u32 {
         self.number
     }
 
     /// HMAC-SHA256 over the signed bytes of the one-time key under which the next root key may be sent.
-    pub fn show(&self, key: &OneTimeKey) -> [u8; 32] {
+    pub fn prove(&self, key: &OneTimeKey) -> [u8; 32] {
         crypto::hmac_sha256(&self.key, &[&key.signed_bytes()])
     }
 
     /// True if `proof` was made for `key` with the same root key.
-    pub fn is_shown(&self, key: &OneTimeKey, shown: &[u8]) -> bool {
-        crypto::equal(&self.show(key), shown)
+    pub fn verify_proof(&self, key: &OneTimeKey, proof: &[u8]) -> bool {
+        crypto::constant_time_eq(&self.prove(key), proof)
     }
 }
 
 /// Seals the root key to a verified one-time key: number u32, then the sealed box. None if the key is not a valid X-Wing key.
-pub fn seal_root(root: &Root, key: &OneTimeKey, drbg: &mut Drbg) -> Option<Vec<u8>> {
-    let ctx = key.ctx(root.number());
+pub fn seal_root(root: &RootKey, key: &OneTimeKey, drbg: &mut Drbg) -> Option<Vec<u8>> {
+    let ctx = key.kdf_context(root.number());
     let sealed = kem::seal_to(&key.public, label::ROOT_TRANSIT, &ctx, root.key().expose(), drbg.fresh(), drbg.fresh())?;
     let mut w = Writer::default();
     w.u32(root.number());
@@ -109,12 +114,12 @@ pub fn seal_root(root: &Root, key: &OneTimeKey, drbg: &mut Drbg) -> Option<Vec<u
 }
 
 /// Opens what [`seal_root`] made. None otherwise. The caller must compare the root key with its commitment.
-pub fn open_root(sealed: &[u8], key: &OneTimeKey, secret: &KemSecret) -> Option<Root> {
+pub fn open_root(sealed: &[u8], key: &OneTimeKey, secret: &KemSecret) -> Option<RootKey> {
     let (number, rest) = sealed.split_first_chunk::<4>()?;
     let number = u32::from_be_bytes(*number);
     let sealed = SealedBox::from_bytes(rest).ok()?;
-    let root = kem::open(secret, label::ROOT_TRANSIT, &key.ctx(number), &sealed)?;
-    Some(Root::new(number, Secret32::copy_from(root.expose())?))
+    let root = kem::open(secret, label::ROOT_TRANSIT, &key.kdf_context(number), &sealed)?;
+    Some(RootKey::new(number, Secret32::copy_from(root.expose())?))
 }
 
 #[cfg(test)]
@@ -122,63 +127,76 @@ mod tests {
     use super::*;
     use crate::drbg::Fresh;
 
-    fn drbg() -> Drbg {
-        Drbg::grow(Fresh::drawn([7; 32]))
+    fn seeded_drbg() -> Drbg {
+        Drbg::from_seed(Fresh::from_entropy([7; 32]))
     }
 
-    fn key(secret: &KemSecret) -> OneTimeKey {
+    fn test_one_time_key(secret: &KemSecret) -> OneTimeKey {
         OneTimeKey { lineage: Lineage([1; 32]), to: NodeId(2), seal_epoch: 5, nonce: [3; 32], public: secret.public() }
     }
 
     #[test]
-    fn the_root_key_opens_for_whom_it_was_sealed() {
-        let mut drbg = drbg();
-        let secret = KemSecret::from_seed(Secret32::of(drbg.fresh()));
-        let sealed = seal_root(&Root::new(4, Secret32::of(Fresh::drawn([9; 32]))), &key(&secret), &mut drbg)
-            .expect("a good key");
-        let opened = open_root(&sealed, &key(&secret), &secret).expect("sealed to this key");
+    fn sealed_root_key_opens_for_its_recipient() {
+        let mut drbg = seeded_drbg();
+        let secret = KemSecret::from_seed(Secret32::from_fresh(drbg.fresh()));
+        let sealed = seal_root(
+            &RootKey::new(4, Secret32::from_fresh(Fresh::from_entropy([9; 32]))),
+            &test_one_time_key(&secret),
+            &mut drbg,
+        )
+        .expect("a good key");
+        let opened = open_root(&sealed, &test_one_time_key(&secret), &secret).expect("sealed to this key");
         assert_eq!((opened.number(), opened.key().expose()), (4, &[9; 32]));
     }
 
     #[test]
     fn refuses_a_root_key_for_another_node_nonce_number_or_key() {
-        let mut drbg = drbg();
-        let secret = KemSecret::from_seed(Secret32::of(drbg.fresh()));
-        let other = KemSecret::from_seed(Secret32::of(drbg.fresh()));
-        let mut sealed = seal_root(&Root::new(4, Secret32::of(Fresh::drawn([9; 32]))), &key(&secret), &mut drbg)
-            .expect("a good key");
-        assert!(open_root(&sealed, &OneTimeKey { to: NodeId(3), ..key(&secret) }, &secret).is_none());
-        assert!(open_root(&sealed, &OneTimeKey { nonce: [4; 32], ..key(&secret) }, &secret).is_none());
-        assert!(open_root(&sealed, &OneTimeKey { seal_epoch: 6, ..key(&secret) }, &secret).is_none());
-        assert!(open_root(&sealed, &key(&secret), &other).is_none());
+        let mut drbg = seeded_drbg();
+        let secret = KemSecret::from_seed(Secret32::from_fresh(drbg.fresh()));
+        let other = KemSecret::from_seed(Secret32::from_fresh(drbg.fresh()));
+        let mut sealed = seal_root(
+            &RootKey::new(4, Secret32::from_fresh(Fresh::from_entropy([9; 32]))),
+            &test_one_time_key(&secret),
+            &mut drbg,
+        )
+        .expect("a good key");
+        assert!(open_root(&sealed, &OneTimeKey { to: NodeId(3), ..test_one_time_key(&secret) }, &secret).is_none());
+        assert!(open_root(&sealed, &OneTimeKey { nonce: [4; 32], ..test_one_time_key(&secret) }, &secret).is_none());
+        assert!(open_root(&sealed, &OneTimeKey { seal_epoch: 6, ..test_one_time_key(&secret) }, &secret).is_none());
+        assert!(open_root(&sealed, &test_one_time_key(&secret), &other).is_none());
         sealed[3] ^= 1;
-        assert!(open_root(&sealed, &key(&secret), &secret).is_none());
+        assert!(open_root(&sealed, &test_one_time_key(&secret), &secret).is_none());
     }
 
     #[test]
-    fn who_has_a_root_key_shows_it_for_one_key_alone() {
-        let mut drbg = drbg();
-        let secret = KemSecret::from_seed(Secret32::of(drbg.fresh()));
-        let root = |number, byte| Root::new(number, Secret32::of(Fresh::drawn([byte; 32])));
-        let holding = |root| Holding::of(&root, &Lineage([1; 32]));
-        let (ours, key) = (holding(root(4, 9)), key(&secret));
-        let shown = ours.show(&key);
-        assert!(ours.is_shown(&key, &shown));
-        assert!(!ours.is_shown(&OneTimeKey { nonce: [4; 32], ..key.clone() }, &shown), "replayed with another nonce");
-        assert!(!ours.is_shown(&key, &shown[..31]) && !ours.is_shown(&key, &[]));
-        assert!(!holding(root(4, 8)).is_shown(&key, &shown) && !holding(root(5, 9)).is_shown(&key, &shown));
+    fn root_key_proof_is_bound_to_the_root_key_and_the_one_time_key() {
+        let mut drbg = seeded_drbg();
+        let secret = KemSecret::from_seed(Secret32::from_fresh(drbg.fresh()));
+        let root = |number, byte| RootKey::new(number, Secret32::from_fresh(Fresh::from_entropy([byte; 32])));
+        let prover = |root| RootKeyProver::new(&root, &Lineage([1; 32]));
+        let (ours, key) = (prover(root(4, 9)), test_one_time_key(&secret));
+        let proof = ours.prove(&key);
+        assert!(ours.verify_proof(&key, &proof));
+        assert!(
+            !ours.verify_proof(&OneTimeKey { nonce: [4; 32], ..key.clone() }, &proof),
+            "replayed with another nonce"
+        );
+        assert!(!ours.verify_proof(&key, &proof[..31]) && !ours.verify_proof(&key, &[]));
+        assert!(!prover(root(4, 8)).verify_proof(&key, &proof) && !prover(root(5, 9)).verify_proof(&key, &proof));
     }
 
     #[test]
     fn refuses_a_one_time_key_that_another_node_signed() {
-        let mut drbg = drbg();
-        let secret = KemSecret::from_seed(Secret32::of(drbg.fresh()));
-        let (node, other) =
-            (SigningKey::from_seed(Secret32::of(drbg.fresh())), SigningKey::from_seed(Secret32::of(drbg.fresh())));
-        let key = key(&secret);
+        let mut drbg = seeded_drbg();
+        let secret = KemSecret::from_seed(Secret32::from_fresh(drbg.fresh()));
+        let (node, other) = (
+            SigningKey::from_seed(Secret32::from_fresh(drbg.fresh())),
+            SigningKey::from_seed(Secret32::from_fresh(drbg.fresh())),
+        );
+        let key = test_one_time_key(&secret);
         let signature = key.sign(&node);
-        assert!(key.verify(&node.public(), &signature));
-        assert!(!key.verify(&other.public(), &signature));
-        assert!(!OneTimeKey { nonce: [0; 32], ..key }.verify(&node.public(), &signature));
+        assert!(key.verify(&node.public_key(), &signature));
+        assert!(!key.verify(&other.public_key(), &signature));
+        assert!(!OneTimeKey { nonce: [0; 32], ..key }.verify(&node.public_key(), &signature));
     }
 }

@@ -6,7 +6,7 @@ pub(crate) mod decide;
 pub mod duties;
 pub mod key_slot;
 pub mod key_transport;
-pub mod recovery_grant;
+pub mod mandate;
 pub mod resharing;
 pub mod share;
 pub mod share_verification;

@@ -9,7 +9,7 @@ use crate::cluster_config::ClusterConfig;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::config_chain::ConfigChain;
 use crate::crypto;
-use crate::custody::consent::{self, Came, Consent, Roll};
+use crate::custody::consent::{self, Consent, ConsentArrival, ConsentTally};
 use crate::custody::key_slot::KeySlot;
 use crate::member_list::{Custodians, HOLDERS_MAX};
 use crate::name::{Digest, Identity, Lineage};
@@ -82,27 +82,27 @@ pub struct SignedResharing {
 impl SignedResharing {
     /// True if the newest config allows this resharing, and `next` is the config that it is for: same cluster, generation and
     /// region, the next share epoch, the next root key, and enough signatures, all of them valid.
-    pub fn allows(&self, chain: &ConfigChain, next: &ClusterConfig) -> bool {
-        let Some(before) = chain.head().map(|link| &link.header) else { return false };
+    pub fn allows_config(&self, chain: &ConfigChain, next: &ClusterConfig) -> bool {
+        let Some(before) = chain.head().map(|signed_config| &signed_config.config) else { return false };
         let Resharing { lineage, generation, next: after, .. } = &self.resharing;
         let hash = |custodians: &Custodians| crypto::sha256(&[&custodians.to_bytes()]);
         (*lineage, *generation) == (before.lineage, before.generation)
             && hash(&self.custodians) == before.custodians
             && hash(after) == next.custodians
-            && follows(after, &self.custodians)
+            && is_next_epoch(after, &self.custodians)
             && before.root.checked_add(1) == Some(next.root)
-            && self.is_agreed()
+            && self.has_enough_consents()
     }
 
     /// True if as many old custodians have signed as open the cluster.
-    pub fn is_agreed(&self) -> bool {
-        let wanted = usize::from(self.custodians.threshold);
-        consent::is_agreed(&self.resharing.digest(), &self.custodians, &self.consents, wanted)
+    pub fn has_enough_consents(&self) -> bool {
+        let required = usize::from(self.custodians.threshold);
+        consent::has_enough_consents(&self.resharing.digest(), &self.custodians, &self.consents, required)
     }
 }
 
 /// True if `after` may be the custodians of the next epoch.
-fn follows(after: &Custodians, before: &Custodians) -> bool {
+fn is_next_epoch(after: &Custodians, before: &Custodians) -> bool {
     before.epoch.checked_add(1) == Some(after.epoch) && after.region == before.region
 }
 
@@ -123,18 +123,18 @@ impl Canonical for SignedResharing {
 
 /// A resharing in progress: the value of its record. Holds no secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Underway {
+pub struct PendingResharing {
     /// The resharing, with the old holders' signatures so far.
     pub signed: SignedResharing,
     /// Signatures of new holders, which prove that they have their shares.
     pub proven: Vec<Consent>,
     /// When the new holders proved their shares.
-    pub proven_at: Vec<Came>,
+    pub proven_at: Vec<ConsentArrival>,
     /// When the old holders consented.
-    pub agreed_at: Vec<Came>,
+    pub agreed_at: Vec<ConsentArrival>,
 }
 
-impl Underway {
+impl PendingResharing {
     pub fn resharing(&self) -> &Resharing {
         &self.signed.resharing
     }
@@ -142,22 +142,23 @@ impl Underway {
     /// True if all signatures are there.
     pub fn is_complete(&self) -> bool {
         let next = &self.resharing().next;
-        let wanted = next.holders.len();
-        self.signed.is_agreed() && consent::is_agreed(&self.resharing().digest(), next, &self.proven, wanted)
+        let required = next.holders.len();
+        self.signed.has_enough_consents()
+            && consent::has_enough_consents(&self.resharing().digest(), next, &self.proven, required)
     }
 
     /// The new holders, by whether they have proven their shares.
-    pub fn holders(&self) -> Roll<'_> {
-        Roll::call(&self.resharing().next, &self.proven_at)
+    pub fn proof_tally(&self) -> ConsentTally<'_> {
+        ConsentTally::new(&self.resharing().next, &self.proven_at)
     }
 
     /// The old holders, by whether they have consented.
-    pub fn agreed(&self) -> Roll<'_> {
-        Roll::call(&self.signed.custodians, &self.agreed_at)
+    pub fn consent_tally(&self) -> ConsentTally<'_> {
+        ConsentTally::new(&self.signed.custodians, &self.agreed_at)
     }
 }
 
-impl Canonical for Underway {
+impl Canonical for PendingResharing {
     fn write(&self, w: &mut Writer) {
         w.u16(FORMAT);
         self.signed.write(w);
@@ -167,7 +168,7 @@ impl Canonical for Underway {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        Ok(Underway {
+        Ok(PendingResharing {
             signed: SignedResharing::read(r)?,
             proven: r.list(HOLDERS_MAX)?,
             proven_at: r.list(HOLDERS_MAX)?,

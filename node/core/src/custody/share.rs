@@ -9,10 +9,10 @@ mod file;
 pub use file::{SHARE_FILE_BYTES_MAX, ShareFile};
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::crypto::{self, SigningKey, equal, sha256};
+use crate::crypto::{self, SigningKey, constant_time_eq, sha256};
 use crate::drbg::Drbg;
-use crate::kdf::{self, Ctx, label};
-use crate::member_list::{Custodians, HOLDERS_MAX, Holder};
+use crate::kdf::{self, KdfContext, label};
+use crate::member_list::{Custodians, HOLDERS_MAX, ShareHolder};
 use crate::mutation;
 use crate::name::{Digest, Lineage, Segment, Signature, VerifyingKey};
 use crate::secret::{Secret32, SecretBytes};
@@ -81,7 +81,7 @@ impl ShareContext {
     }
 
     /// The sharing that a custodians record describes.
-    pub fn of(lineage: Lineage, custodians: &Custodians) -> Result<Self, ShareError> {
+    pub fn from_custodians(lineage: Lineage, custodians: &Custodians) -> Result<Self, ShareError> {
         let count = u8::try_from(custodians.holders.len()).map_err(|_| ShareError::Bounds)?;
         ShareContext::new(lineage, custodians.region.clone(), custodians.epoch, custodians.threshold, count)
     }
@@ -106,8 +106,8 @@ impl ShareContext {
         self.count
     }
 
-    fn ctx(&self, index: u8) -> Ctx {
-        let ctx = Ctx::new().fixed(&self.lineage.0).lp(self.region.as_str().as_bytes());
+    fn kdf_context(&self, index: u8) -> KdfContext {
+        let ctx = KdfContext::new().fixed_width(&self.lineage.0).len_prefixed(self.region.as_str().as_bytes());
         ctx.u32(self.epoch).u8(self.threshold).u8(self.count).u8(index)
     }
 }
@@ -140,14 +140,14 @@ impl Share {
 
     /// d_i = SHA-256("claviger/v1/share" 00 ctx(lineage, region, epoch, k, n, i, y)). Public: y is 32 uniform bytes.
     pub fn digest(&self) -> Digest {
-        let ctx = self.context.ctx(self.index);
+        let ctx = self.context.kdf_context(self.index);
         let (fields, rest) = ctx.as_slice().split_first().expect("a context starts with its field count");
         sha256(&[label::SHARE.as_str().as_bytes(), &[0, fields + 1], rest, self.y.expose()])
     }
 
     /// pk_i: a signature under it proves possession of the share.
     pub fn proof_key(&self) -> VerifyingKey {
-        self.signing_key().public()
+        self.signing_key().public_key()
     }
 
     /// Proves possession: signs a challenge that the verifier drew.
@@ -156,23 +156,23 @@ impl Share {
     }
 
     /// Checks that this is the share that its holder received. Needs no other share.
-    pub fn check(&self, context: &ShareContext, holders: &[Holder]) -> Result<(), ShareError> {
+    pub fn verify_digest(&self, context: &ShareContext, holders: &[ShareHolder]) -> Result<(), ShareError> {
         if self.context != *context {
             return Err(ShareError::Foreign(self.index));
         }
         let holder = holders.iter().find(|h| h.index == self.index).ok_or(ShareError::Unheld(self.index))?;
-        let dealt = equal(&self.digest().0, &holder.digest.0);
-        if dealt { Ok(()) } else { Err(ShareError::Forged(self.index)) }
+        let matches = constant_time_eq(&self.digest().0, &holder.digest.0);
+        if matches { Ok(()) } else { Err(ShareError::Forged(self.index)) }
     }
 
     /// The plaintext of an encrypted share: format u16, lineage, LP(region), epoch u32, k, n, i, 32 y-bytes.
     pub fn to_payload(&self) -> SecretBytes {
-        let mut w = Writer::with_room(2 + 32 + 4 + self.context.region.as_str().len() + 7 + 32);
+        let mut w = Writer::with_capacity(2 + 32 + 4 + self.context.region.as_str().len() + 7 + 32);
         w.u16(PAYLOAD_FORMAT).raw(&self.context.lineage.0);
         self.context.region.write(&mut w);
         w.u32(self.context.epoch).u8(self.context.threshold).u8(self.context.count).u8(self.index);
         w.raw(self.y.expose());
-        SecretBytes::take(w.into_bytes())
+        SecretBytes::from_vec(w.into_bytes())
     }
 
     /// Reads what [`Share::to_payload`] wrote.
@@ -185,12 +185,12 @@ impl Share {
         let context = ShareContext::new(lineage, region, epoch, r.u8()?, r.u8()?).map_err(|_| Malformed::Unknown)?;
         let index = r.u8()?;
         let y = Secret32::copy_from(r.raw(32)?).ok_or(Malformed::Short)?;
-        r.end()?;
+        r.expect_end()?;
         Share::new(context, index, y).map_err(|_| Malformed::Unknown)
     }
 
     fn signing_key(&self) -> SigningKey {
-        SigningKey::from_seed(kdf::derive(&self.y, label::SHARE_PROOF_KEY, &self.context.ctx(self.index)))
+        SigningKey::from_seed(kdf::derive(&self.y, label::SHARE_PROOF_KEY, &self.context.kdf_context(self.index)))
     }
 }
 
@@ -200,7 +200,7 @@ pub fn verify_proof(key: &VerifyingKey, challenge: &[u8], proof: &Signature) -> 
 }
 
 fn proof_message(challenge: &[u8]) -> Vec<u8> {
-    let ctx = Ctx::new().lp(challenge);
+    let ctx = KdfContext::new().len_prefixed(challenge);
     [label::SHARE_PROOF.as_str().as_bytes(), &[0], ctx.as_slice()].concat()
 }
 
@@ -209,29 +209,29 @@ fn proof_message(challenge: &[u8]) -> Vec<u8> {
 /// For each byte of the secret, in order, the coefficients a_1 to a_(k-1) are the low bytes of the next k-1 u32 of `drbg`.
 pub fn deal(secret: &Secret32, context: &ShareContext, drbg: &mut Drbg) -> Vec<Share> {
     // The library leaves the last byte's polynomial behind in freed memory. So the last byte is an extra zero.
-    let mut swept = Zeroizing::new([0; 33]);
-    swept[..32].copy_from_slice(secret.expose());
+    let mut padded = Zeroizing::new([0; 33]);
+    padded[..32].copy_from_slice(secret.expose());
     let (mut k, n) = (usize::from(context.threshold), usize::from(context.count));
     if k > 2 && mutation!(LowDegree) {
         k -= 1;
     }
     let dealt =
-        Gf256::split_bytes(k, n, swept.as_slice(), drbg).expect("the bounds were kept when the context was made");
-    Zeroizing::new(dealt).iter().map(|bytes| dealt_share(context, bytes)).collect()
+        Gf256::split_bytes(k, n, padded.as_slice(), drbg).expect("the bounds were kept when the context was made");
+    Zeroizing::new(dealt).iter().map(|bytes| share_from_library_bytes(context, bytes)).collect()
 }
 
 /// A share as the library returns it: x, the y-bytes, and the y of the extra byte.
-fn dealt_share(context: &ShareContext, bytes: &[u8]) -> Share {
+fn share_from_library_bytes(context: &ShareContext, bytes: &[u8]) -> Share {
     let (x, y) = bytes.split_first().expect("a share starts with its x");
     let y = Secret32::copy_from(&y[..32]).expect("a share has a y for every byte");
     Share::new(context.clone(), *x, y).expect("the library numbers shares from 1 to n")
 }
 
 /// Restores the secret from at least k different shares of one sharing. Each must be the share that its holder received.
-pub fn combine(shares: &[Share], context: &ShareContext, holders: &[Holder]) -> Result<Secret32, ShareError> {
+pub fn combine(shares: &[Share], context: &ShareContext, holders: &[ShareHolder]) -> Result<Secret32, ShareError> {
     let mut seen = [false; 256];
     for share in shares {
-        share.check(context, holders)?;
+        share.verify_digest(context, holders)?;
         if std::mem::replace(&mut seen[usize::from(share.index)], true) {
             return Err(ShareError::Duplicate(share.index));
         }

@@ -3,7 +3,7 @@
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::sha256;
-use crate::custody::consent::Came;
+use crate::custody::consent::ConsentArrival;
 use crate::member_list::{Custodians, HOLDERS_MAX};
 use crate::name::{Digest, Lineage};
 use crate::time::UnixMs;
@@ -11,10 +11,10 @@ use crate::time::UnixMs;
 const FORMAT: u16 = 1;
 const DOMAIN: &[u8] = b"claviger/v1/rehearsal\0";
 /// How far the time that a custodian signs may differ from cluster time, in milliseconds.
-pub const REHEARSAL_MS: u64 = 600_000;
+pub const PROOF_TIME_SKEW_MS_MAX: u64 = 600_000;
 
 /// The digest that a custodian signs with their share: it binds the cluster, the sharing and the time.
-pub fn matter(lineage: &Lineage, custodians: &Custodians, time: UnixMs) -> Digest {
+pub fn digest_to_sign(lineage: &Lineage, custodians: &Custodians, time: UnixMs) -> Digest {
     let sharing = sha256(&[&custodians.to_bytes()]);
     sha256(&[DOMAIN, &lineage.0, &sharing.0, &time.0.to_be_bytes()])
 }
@@ -24,44 +24,44 @@ pub fn matter(lineage: &Lineage, custodians: &Custodians, time: UnixMs) -> Diges
 pub struct ShareVerification {
     pub epoch: u32,
     /// True if keys may be created although some shares were never proven. The init request can ask for that.
-    pub unproven: bool,
+    pub allow_unverified_shares: bool,
     /// When each share was last proven, in the order of the indices: by a share verification, in an unseal ceremony, or when it
     /// was new. A missing share was never proven.
-    pub shares: Vec<Came>,
+    pub shares: Vec<ConsentArrival>,
 }
 
 impl ShareVerification {
     /// Stores that these shares were proven at `time`.
-    pub fn with(mut self, indices: impl IntoIterator<Item = u8>, time: UnixMs) -> ShareVerification {
+    pub fn with_proven(mut self, indices: impl IntoIterator<Item = u8>, time: UnixMs) -> ShareVerification {
         for index in indices {
             self.shares.retain(|share| share.index != index);
             let at = self.shares.partition_point(|share| share.index < index);
-            self.shares.insert(at, Came { index, time });
+            self.shares.insert(at, ConsentArrival { index, time });
         }
         self
     }
 
     /// When this share was last proven.
-    pub fn last(&self, index: u8) -> Option<UnixMs> {
+    pub fn last_proven_at(&self, index: u8) -> Option<UnixMs> {
         self.shares.iter().find(|share| share.index == index).map(|share| share.time)
     }
 }
 
 impl Canonical for ShareVerification {
     fn write(&self, w: &mut Writer) {
-        w.u16(FORMAT).u32(self.epoch).u8(self.unproven.into()).list(&self.shares);
+        w.u16(FORMAT).u32(self.epoch).u8(self.allow_unverified_shares.into()).list(&self.shares);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
         let epoch = r.u32()?;
-        let unproven = match r.u8()? {
+        let allow_unverified_shares = match r.u8()? {
             0 => false,
             1 => true,
             _ => return Err(Malformed::Unknown),
         };
-        let proven = ShareVerification { epoch, unproven, shares: r.list(HOLDERS_MAX)? };
+        let proven = ShareVerification { epoch, allow_unverified_shares, shares: r.list(HOLDERS_MAX)? };
         let once = proven.shares.is_sorted_by(|a, b| a.index < b.index);
         if once { Ok(proven) } else { Err(Malformed::Unknown) }
     }

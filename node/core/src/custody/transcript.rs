@@ -8,11 +8,11 @@ use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::config_chain::ConfigChain;
 use crate::crypto::{self, SigningKey, sha256};
-use crate::custody::ceremony::{Shown, SignedCeremonyKey};
+use crate::custody::ceremony::{PossessionProof, SignedCeremonyKey};
 use crate::custody::duties::DUTIES_BYTES_MAX;
-use crate::custody::recovery_grant::{RECOVERY_GRANT_MS, RecoveryGrant};
+use crate::custody::mandate::{MANDATE_MS, Mandate};
 use crate::custody::resharing::RESHARING_MS;
-use crate::member_list::{CustodianKeys, Custodians, HOLDERS_MAX, Holder, MemberList, SignedGenesis};
+use crate::member_list::{CustodianKeys, Custodians, HOLDERS_MAX, MemberList, ShareHolder, SignedGenesis};
 use crate::name::{CeremonyId, Identity, Lineage, NodeId, Signature};
 use crate::record::{RecordKey, Table};
 use crate::time::UnixMs;
@@ -27,26 +27,26 @@ pub const TRANSCRIPTS_MAX: usize = 64;
 /// The share epoch of a new cluster.
 const FIRST_EPOCH: u32 = 1;
 /// The maximum number of configs in a file.
-const LINKS_MAX: usize = 1 << 20;
+const CONFIGS_MAX: usize = 1 << 20;
 
 /// A share that was offered to a ceremony.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Presented {
+pub struct PresentedShare {
     /// x of the share. Its holder offered it.
     pub index: u8,
     /// By the host's clock.
     pub time: UnixMs,
     /// The signatures with the share, and with its holder's own key.
-    pub shown: Shown,
+    pub possession: PossessionProof,
 }
 
-impl Canonical for Presented {
+impl Canonical for PresentedShare {
     fn write(&self, w: &mut Writer) {
         w.u8(self.index).u64(self.time.0);
-        self.shown.write(w);
+        self.possession.write(w);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Presented { index: r.u8()?, time: UnixMs(r.u64()?), shown: Shown::read(r)? })
+        Ok(PresentedShare { index: r.u8()?, time: UnixMs(r.u64()?), possession: PossessionProof::read(r)? })
     }
 }
 
@@ -58,7 +58,7 @@ pub struct Transcript {
     /// The custodians at that time. The ceremony's key contains the hash of this record.
     pub custodians: Custodians,
     /// In the order of arrival.
-    pub shares: Vec<Presented>,
+    pub shares: Vec<PresentedShare>,
     /// By the host's identity key, over everything else.
     pub signature: Signature,
 }
@@ -68,7 +68,7 @@ impl Transcript {
     pub fn sign(
         ceremony: SignedCeremonyKey,
         custodians: Custodians,
-        shares: Vec<Presented>,
+        shares: Vec<PresentedShare>,
         host: &SigningKey,
     ) -> Transcript {
         let unsigned = Transcript { ceremony, custodians, shares, signature: Signature([0; 64]) };
@@ -79,10 +79,10 @@ impl Transcript {
         self.ceremony.key.id()
     }
 
-    pub fn record(&self) -> RecordKey {
+    pub fn record_key(&self) -> RecordKey {
         let mut tag = [0; 32];
         tag[..16].copy_from_slice(&self.id().0);
-        RecordKey::hashed(Table::Transcript, tag)
+        RecordKey::from_hash(Table::Transcript, tag)
     }
 
     /// The custodians that offered a share.
@@ -92,41 +92,41 @@ impl Transcript {
 
     /// True if the transcript is valid: the chain had these custodians in that seal epoch, the host is in the member list and has
     /// signed, and as many custodians as open the cluster have proven their shares to this ceremony.
-    pub fn is_proven(&self, chain: &ConfigChain, links: &[SignedConfig]) -> bool {
+    pub fn is_valid(&self, chain: &ConfigChain, configs: &[SignedConfig]) -> bool {
         let (key, custodians) = (&self.ceremony.key, sha256(&[&self.custodians.to_bytes()]));
-        let lasted = |link: &ClusterConfig| {
-            let then = (link.lineage, link.generation, link.seal_epoch, link.custodians);
+        let matches_ceremony = |config: &ClusterConfig| {
+            let then = (config.lineage, config.generation, config.seal_epoch, config.custodians);
             then == (key.lineage, key.generation, key.seal_epoch, custodians)
         };
-        let host = chain.roster().and_then(|roster| roster.member(key.host));
+        let host = chain.member_list().and_then(|member_list| member_list.member(key.host));
         let signed = host.is_some_and(|host| {
             self.ceremony.verify(&host.key) && crypto::verify(&host.key, &self.signed_bytes(), &self.signature)
         });
         let indices: BTreeSet<u8> = self.shares.iter().map(|one| one.index).collect();
         let enough = indices.len() == self.shares.len() && indices.len() >= usize::from(self.custodians.threshold);
         key.custodians == custodians
-            && links.iter().any(|link| lasted(&link.header))
+            && configs.iter().any(|signed_config| matches_ceremony(&signed_config.config))
             && signed
             && enough
-            && self.shares.iter().all(|one| self.is_shown(one))
+            && self.shares.iter().all(|one| self.is_signed_by_holder(one))
     }
 
-    fn is_shown(&self, one: &Presented) -> bool {
-        self.holder(one.index).is_some_and(|holder| one.shown.by(&self.ceremony.key, holder))
+    fn is_signed_by_holder(&self, one: &PresentedShare) -> bool {
+        self.holder(one.index).is_some_and(|holder| one.possession.is_signed_by(&self.ceremony.key, holder))
     }
 
-    fn holder(&self, index: u8) -> Option<&Holder> {
+    fn holder(&self, index: u8) -> Option<&ShareHolder> {
         self.custodians.holders.iter().find(|holder| holder.index == index)
     }
 
     fn signed_bytes(&self) -> Vec<u8> {
         let mut w = Writer::default();
         w.raw(DOMAIN);
-        self.said(&mut w);
+        self.write_signed_fields(&mut w);
         w.into_bytes()
     }
 
-    fn said(&self, w: &mut Writer) {
+    fn write_signed_fields(&self, w: &mut Writer) {
         w.u16(FORMAT);
         self.ceremony.key.write(w);
         w.raw(&self.ceremony.signature.0);
@@ -137,7 +137,7 @@ impl Transcript {
 
 impl Canonical for Transcript {
     fn write(&self, w: &mut Writer) {
-        self.said(w);
+        self.write_signed_fields(w);
         w.raw(&self.signature.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -155,21 +155,21 @@ impl Canonical for Transcript {
 
 /// A file of transcripts, with everything that is needed to verify them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Transcripts {
+pub struct TranscriptFile {
     /// The lineage is the hash of this genesis.
-    pub founding: SignedGenesis,
+    pub signed_genesis: SignedGenesis,
     /// The whole config chain.
-    pub links: Vec<SignedConfig>,
+    pub configs: Vec<SignedConfig>,
     /// The member list that the last config names.
-    pub roster: MemberList,
-    pub openings: Vec<Transcript>,
+    pub member_list: MemberList,
+    pub transcripts: Vec<Transcript>,
     /// The custodians' duties, in exactly the text that they have signed.
     pub duties: String,
 }
 
 /// An action of custodians that is proven by their signatures.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum CustodianAction {
     /// They opened the cluster.
     Opened {
         ceremony: CeremonyId,
@@ -178,7 +178,7 @@ pub enum Deed {
         opener: Identity,
     },
     /// They accepted the custodians' duties, for the shares of this epoch.
-    TookOffice(u32),
+    AcceptedDuties(u32),
     /// They consented to new shares.
     Reshared {
         /// The epoch of the new shares.
@@ -187,7 +187,7 @@ pub enum Deed {
         opener: Identity,
     },
     /// They signed a mandate, so that a node could continue without a majority.
-    LeftAlone {
+    Recovered {
         node: NodeId,
         /// Members that stayed with the node.
         stay: BTreeSet<NodeId>,
@@ -201,157 +201,176 @@ pub enum Deed {
 /// An action, with its custodians and its time: that of the last share, the start of the resharing, or the request for
 /// the mandate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Done {
+pub struct ProvenAction {
     /// By the clock of the node that was involved.
     pub time: UnixMs,
-    pub deed: Deed,
+    pub action: CustodianAction,
     pub by: Vec<Identity>,
 }
 
 /// What a file of transcripts proves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifiedTranscripts {
     /// In the order of time.
-    pub deeds: Vec<Done>,
+    pub actions: Vec<ProvenAction>,
     /// Ceremonies whose transcripts are not valid.
     pub unproven: Vec<CeremonyId>,
 }
 
 /// A file proves nothing: its config chain is broken, or belongs to another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unproven;
+pub struct InvalidConfigChain;
 
-impl fmt::Display for Unproven {
+impl fmt::Display for InvalidConfigChain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the header chain in it is broken, or is of another cluster")
     }
 }
 
-impl std::error::Error for Unproven {}
+impl std::error::Error for InvalidConfigChain {}
 
-impl Transcripts {
+impl TranscriptFile {
     /// Verifies the file for cluster `lineage`. Returns what its custodians have done, and the ceremonies whose transcripts are
     /// not valid.
     ///
     /// # Errors
     /// If the config chain is broken, or belongs to another cluster.
-    pub fn verify(&self, lineage: &Lineage) -> Result<Verified, Unproven> {
-        let chain = ConfigChain::walk(self.founding.clone(), self.links.clone(), self.roster.clone());
-        let chain = chain.ok().filter(|chain| chain.lineage() == Some(*lineage)).ok_or(Unproven)?;
+    pub fn verify(&self, lineage: &Lineage) -> Result<VerifiedTranscripts, InvalidConfigChain> {
+        let chain = ConfigChain::verify_from_genesis(
+            self.signed_genesis.clone(),
+            self.configs.clone(),
+            self.member_list.clone(),
+        );
+        let chain = chain.ok().filter(|chain| chain.lineage() == Some(*lineage)).ok_or(InvalidConfigChain)?;
         let mut unproven = Vec::new();
-        let sworn = |office: Office<'_>| {
-            let sworn = office.custodians.into_iter().filter(|keys| keys.has_sworn(&self.duties));
-            let by = sworn.map(|keys| keys.identity.clone()).collect();
-            Done { time: office.since, deed: Deed::TookOffice(office.epoch), by }
+        let duties_action = |epoch_custodians: EpochCustodians<'_>| {
+            let signers = epoch_custodians.custodians.into_iter().filter(|keys| keys.has_signed_duties(&self.duties));
+            let by = signers.map(|keys| keys.identity.clone()).collect();
+            ProvenAction {
+                time: epoch_custodians.since,
+                action: CustodianAction::AcceptedDuties(epoch_custodians.epoch),
+                by,
+            }
         };
-        let mut deeds: Vec<Done> = self.offices().into_iter().map(sworn).collect();
-        deeds.extend(self.links.iter().filter_map(|link| agreed(&link.header)));
-        for one in &self.openings {
-            if !one.is_proven(&chain, &self.links) {
+        let mut actions: Vec<ProvenAction> = self.custodians_by_epoch().into_iter().map(duties_action).collect();
+        actions.extend(self.configs.iter().filter_map(|signed_config| action_in_config(&signed_config.config)));
+        for one in &self.transcripts {
+            if !one.is_valid(&chain, &self.configs) {
                 unproven.push(one.id());
                 continue;
             }
             let key = &one.ceremony.key;
             let time = one.shares.last().map_or(key.opened, |last| last.time);
-            let deed = Deed::Opened { ceremony: one.id(), host: key.host, opener: key.opener.clone() };
-            deeds.push(Done { time, deed, by: one.bearers().into_iter().cloned().collect() });
+            let action = CustodianAction::Opened { ceremony: one.id(), host: key.host, opener: key.opener.clone() };
+            actions.push(ProvenAction { time, action, by: one.bearers().into_iter().cloned().collect() });
         }
-        deeds.sort_by_key(|done| done.time);
-        Ok(Verified { deeds, unproven })
+        actions.sort_by_key(|done| done.time);
+        Ok(VerifiedTranscripts { actions, unproven })
     }
 
     /// The newest share epoch in the config chain.
     pub fn share_epoch(&self) -> u32 {
-        let dealt = self.links.iter().filter_map(|link| link.header.resharing.as_ref());
+        let dealt = self.configs.iter().filter_map(|signed_config| signed_config.config.resharing.as_ref());
         dealt.map(|signed| signed.resharing.next.epoch).max().unwrap_or(FIRST_EPOCH)
     }
 
     /// The custodians of this share epoch in cluster `lineage`, with the digest and the proof key of each share, as the config
     /// chain names them. None if the file does not contain them, or proves nothing.
-    pub fn custodians(&self, lineage: &Lineage, epoch: u32) -> Option<&Custodians> {
-        let chain = ConfigChain::walk(self.founding.clone(), self.links.clone(), self.roster.clone()).ok()?;
-        let dealt = self.links.iter().filter_map(|link| link.header.resharing.as_ref());
-        let told = dealt.flat_map(|signed| [&signed.custodians, &signed.resharing.next]);
-        let named = |custodians: &Custodians| {
+    pub fn find_custodians(&self, lineage: &Lineage, epoch: u32) -> Option<&Custodians> {
+        let chain = ConfigChain::verify_from_genesis(
+            self.signed_genesis.clone(),
+            self.configs.clone(),
+            self.member_list.clone(),
+        )
+        .ok()?;
+        let dealt = self.configs.iter().filter_map(|signed_config| signed_config.config.resharing.as_ref());
+        let from_resharings = dealt.flat_map(|signed| [&signed.custodians, &signed.resharing.next]);
+        let is_in_chain = |custodians: &Custodians| {
             let digest = sha256(&[&custodians.to_bytes()]);
-            self.links.iter().any(|link| link.header.custodians == digest)
+            self.configs.iter().any(|signed_config| signed_config.config.custodians == digest)
         };
-        let mut all = told.chain(self.openings.iter().map(|opening| &opening.custodians));
-        all.find(|all| chain.lineage() == Some(*lineage) && all.epoch == epoch && named(all))
+        let mut all = from_resharings.chain(self.transcripts.iter().map(|opening| &opening.custodians));
+        all.find(|all| chain.lineage() == Some(*lineage) && all.epoch == epoch && is_in_chain(all))
     }
 
     /// All custodians, past and present, who have not signed this text.
-    pub fn unsworn(&self) -> Vec<Identity> {
-        let all = self.offices().into_iter().flat_map(|office| office.custodians);
-        all.filter(|keys| !keys.has_sworn(&self.duties)).map(|keys| keys.identity.clone()).collect()
+    pub fn custodians_without_signed_duties(&self) -> Vec<Identity> {
+        let all = self.custodians_by_epoch().into_iter().flat_map(|epoch_custodians| epoch_custodians.custodians);
+        all.filter(|keys| !keys.has_signed_duties(&self.duties)).map(|keys| keys.identity.clone()).collect()
     }
 
     /// The custodians of every share epoch, in the order of the chain.
-    fn offices(&self) -> Vec<Office<'_>> {
-        let genesis = &self.founding.genesis;
-        let first = Office {
+    fn custodians_by_epoch(&self) -> Vec<EpochCustodians<'_>> {
+        let genesis = &self.signed_genesis.genesis;
+        let first = EpochCustodians {
             since: genesis.initialized_at,
             epoch: FIRST_EPOCH,
             custodians: genesis.custodians.iter().collect(),
         };
-        let later = self.links.iter().filter_map(|link| link.header.resharing.as_ref()).map(|signed| {
-            let next = &signed.resharing.next;
-            let custodians = next.holders.iter().map(|holder| &holder.keys).collect();
-            Office { since: begun(signed.resharing.expires, RESHARING_MS), epoch: next.epoch, custodians }
-        });
+        let later =
+            self.configs.iter().filter_map(|signed_config| signed_config.config.resharing.as_ref()).map(|signed| {
+                let next = &signed.resharing.next;
+                let custodians = next.holders.iter().map(|holder| &holder.keys).collect();
+                EpochCustodians {
+                    since: period_start(signed.resharing.expires, RESHARING_MS),
+                    epoch: next.epoch,
+                    custodians,
+                }
+            });
         std::iter::once(first).chain(later).collect()
     }
 }
 
 /// The custodians who were chosen to hold the shares of an epoch.
-struct Office<'a> {
+struct EpochCustodians<'a> {
     since: UnixMs,
     epoch: u32,
     custodians: Vec<&'a CustodianKeys>,
 }
 
 /// The start of a period that lasts `lasts_ms` and ends at `expires`.
-fn begun(expires: UnixMs, lasts_ms: u64) -> UnixMs {
+fn period_start(expires: UnixMs, lasts_ms: u64) -> UnixMs {
     UnixMs(expires.0.saturating_sub(lasts_ms))
 }
 
 /// The action that custodians have consented to in a config, if any.
-fn agreed(header: &ClusterConfig) -> Option<Done> {
-    let (time, deed, custodians, consents) = match (&header.resharing, &header.mandate) {
+fn action_in_config(config: &ClusterConfig) -> Option<ProvenAction> {
+    let (time, action, custodians, consents) = match (&config.resharing, &config.mandate) {
         (Some(signed), _) => {
-            let (epoch, time) = (signed.resharing.next.epoch, begun(signed.resharing.expires, RESHARING_MS));
-            let deed = Deed::Reshared { epoch, opener: signed.resharing.opener.clone() };
-            (time, deed, &signed.custodians, &signed.consents)
+            let (epoch, time) = (signed.resharing.next.epoch, period_start(signed.resharing.expires, RESHARING_MS));
+            let action = CustodianAction::Reshared { epoch, opener: signed.resharing.opener.clone() };
+            (time, action, &signed.custodians, &signed.consents)
         }
         (None, Some(signed)) => {
-            let RecoveryGrant { survivor, opener, stay, .. } = signed.mandate.clone();
-            let deed = Deed::LeftAlone { node: survivor.node, stay, generation: header.generation, opener };
-            (begun(signed.mandate.expires, RECOVERY_GRANT_MS), deed, &signed.custodians, &signed.consents)
+            let Mandate { survivor, opener, stay, .. } = signed.mandate.clone();
+            let action =
+                CustodianAction::Recovered { node: survivor.node, stay, generation: config.generation, opener };
+            (period_start(signed.mandate.expires, MANDATE_MS), action, &signed.custodians, &signed.consents)
         }
         (None, None) => return None,
     };
-    let signed = |holder: &&Holder| consents.iter().any(|consent| consent.index == holder.index);
+    let signed = |holder: &&ShareHolder| consents.iter().any(|consent| consent.index == holder.index);
     let by = custodians.holders.iter().filter(signed).map(|holder| holder.keys.identity.clone()).collect();
-    Some(Done { time, deed, by })
+    Some(ProvenAction { time, action, by })
 }
 
-impl Canonical for Transcripts {
+impl Canonical for TranscriptFile {
     fn write(&self, w: &mut Writer) {
         w.raw(FILE_MAGIC).u16(FORMAT);
-        self.founding.write(w);
-        w.list(&self.links);
-        self.roster.write(w);
-        w.list(&self.openings).lp(self.duties.as_bytes());
+        self.signed_genesis.write(w);
+        w.list(&self.configs);
+        self.member_list.write(w);
+        w.list(&self.transcripts).len_prefixed(self.duties.as_bytes());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.raw(FILE_MAGIC.len())? != FILE_MAGIC || r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        Ok(Transcripts {
-            founding: SignedGenesis::read(r)?,
-            links: r.list(LINKS_MAX)?,
-            roster: MemberList::read(r)?,
-            openings: r.list(TRANSCRIPTS_MAX)?,
+        Ok(TranscriptFile {
+            signed_genesis: SignedGenesis::read(r)?,
+            configs: r.list(CONFIGS_MAX)?,
+            member_list: MemberList::read(r)?,
+            transcripts: r.list(TRANSCRIPTS_MAX)?,
             duties: r.text(DUTIES_BYTES_MAX)?.to_owned(),
         })
     }

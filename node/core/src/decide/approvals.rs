@@ -2,15 +2,17 @@
 //! approved, the caller repeats the call, and it is carried out. The last approval does not carry it out: the call is
 //! decided on the state at the time of the repetition, with the rights that its caller has then.
 
-use super::draft::{Draft, unasked};
-use super::security_keys::{ALSO_DANGEROUS, check_confirmation, needs_custodians};
-use super::{Decision, IdempotencyKey, TxnContext, TxnMetadata, newest_header};
-use crate::approval::{APPROVAL_BYTES_MAX, Approval, ApprovalPolicy, ApprovalRecord, CAN_WAIT, PendingApproval};
+use super::draft::{TxnDraft, background_txn};
+use super::security_keys::{EXTRA_CONFIRMED_OPERATIONS, check_confirmation, needs_custodian_approval};
+use super::{Decision, IdempotencyKey, TxnContext, TxnMetadata, newest_config};
+use crate::approval::{
+    APPROVABLE_OPERATIONS, APPROVAL_BYTES_MAX, Approval, ApprovalPolicy, ApprovalRecord, PendingApproval,
+};
 use crate::codec::Canonical;
 use crate::crypto::sha256;
-use crate::custody::decide::reshare::{custodians, dealt};
-use crate::custody::decide::root_key::slots;
-use crate::custody::decide::slots::takes_both;
+use crate::custody::decide::reshare::{pending_or_agreed_resharing, read_custodians};
+use crate::custody::decide::root_key::read_slots;
+use crate::custody::decide::slots::requires_custodians_and_hsm;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
@@ -21,7 +23,7 @@ use crate::policy::{
     Action, ApproveRequest, DeniedRecord, Operation, Permit, RoleBinding, RoleKind, SetApprovalPolicy, WithdrawRequest,
 };
 use crate::record::{Collection, RecordKey, Table, TenantTag, Version};
-use crate::sealed_records::read_open;
+use crate::sealed_records::read_clear;
 use crate::security_key::{Confirmation, SecurityKeys};
 use crate::txn::{Precondition, Put, Txn};
 
@@ -36,23 +38,23 @@ const WAITING_OF_ONE_MAX: usize = 16;
 
 const PENDING_APPROVALS: Collection = Collection { table: Table::PendingApproval, tenant: TenantTag([0; 16]) };
 const TICKETS: Collection = Collection { table: Table::Ticket, tenant: TenantTag([0; 16]) };
-pub(crate) const POLICY: fn() -> RecordKey = || RecordKey::only(Table::ApprovalPolicy);
+pub(crate) const POLICY_KEY: fn() -> RecordKey = || RecordKey::singleton(Table::ApprovalPolicy);
 
 /// The call that asks for a change.
 #[derive(Clone, Copy)]
-pub struct Requested<'a> {
-    pub by: &'a Identity,
+pub struct ChangeRequest<'a> {
+    pub requester: &'a Identity,
     pub operation: Operation,
     /// None if the caller cannot repeat the call.
-    pub asked: Option<&'a IdempotencyKey>,
+    pub idempotency_key: Option<&'a IdempotencyKey>,
     /// The signature of a security key, if one came with the call.
     pub confirmation: Option<&'a Confirmation>,
 }
 
 /// Whether a decided change needs approvals.
-pub enum Verdict<T> {
+pub enum ApprovalVerdict<T> {
     /// Propose the change.
-    Go(Decision<T>),
+    Proceed(Decision<T>),
     /// Propose this transaction instead, which stores the pending approval, and answer with the error.
     NeedsApproval(Txn, InvalidRequest),
 }
@@ -64,85 +66,95 @@ pub enum Verdict<T> {
 ///
 /// # Errors
 /// `Unconfirmed`, `BadConfirmation`; `Unapproved` while approvals are missing; `BadRequest` for a call without a request id; `TooMany`, `TooLong`.
-pub fn approved<T>(
+pub fn check_approvals<T>(
     txn_ctx: &TxnContext<'_>,
-    requested: &Requested<'_>,
+    request: &ChangeRequest<'_>,
     mut decision: Decision<T>,
     drbg: &mut Drbg,
-) -> Result<Verdict<T>, Error> {
-    let sets_policy = decision.txn.puts.iter().any(|put| put.key == POLICY());
+) -> Result<ApprovalVerdict<T>, Error> {
+    let sets_policy = decision.txn.puts.iter().any(|put| put.key == POLICY_KEY());
     // Custodians sign a resharing with their shares, without a request id. Only an administrator's call on their behalf
     // has one.
-    let for_holders = requested.operation == Operation::ConsentToResharing && requested.asked.is_some();
-    let listed = CAN_WAIT.contains(&requested.operation) || ALSO_DANGEROUS.contains(&requested.operation);
+    let for_holders = request.operation == Operation::ConsentToResharing && request.idempotency_key.is_some();
+    let listed =
+        APPROVABLE_OPERATIONS.contains(&request.operation) || EXTRA_CONFIRMED_OPERATIONS.contains(&request.operation);
     if !listed && !sets_policy && !for_holders {
         // Dealing new shares must not wait for a lost security key. But the shares that it discards may be the last that can open
         // the cluster.
-        if requested.operation == Operation::BeginResharing && dealt(txn_ctx)?.is_some() {
-            check_confirmation(txn_ctx, requested)?;
+        if request.operation == Operation::BeginResharing && pending_or_agreed_resharing(txn_ctx)?.is_some() {
+            check_confirmation(txn_ctx, request)?;
         }
-        return Ok(Verdict::Go(decision));
+        return Ok(ApprovalVerdict::Proceed(decision));
     }
     // Members below that level cannot read a precondition on this table.
-    if FeatureLevel::of(txn_ctx.view) >= FeatureLevel::SECURITY_KEYS {
-        also(&mut decision.txn, exact(txn_ctx, SecurityKeys::key()));
+    if FeatureLevel::from_view(txn_ctx.view) >= FeatureLevel::SECURITY_KEYS {
+        add_precondition(&mut decision.txn, exact_precondition(txn_ctx, SecurityKeys::record_key()));
     }
-    let policy = policy(txn_ctx)?;
-    also(&mut decision.txn, exact(txn_ctx, POLICY()));
-    let wants = policy.as_ref().is_some_and(|policy| waits(policy, requested.operation, &decision.txn));
-    if !(wants || always_waits(txn_ctx, requested.operation)?) || mutation!(ApprovalsNotCounted) {
-        check_confirmation(txn_ctx, requested)?;
-        return Ok(Verdict::Go(decision));
+    let policy = read_approval_policy(txn_ctx)?;
+    add_precondition(&mut decision.txn, exact_precondition(txn_ctx, POLICY_KEY()));
+    let wants =
+        policy.as_ref().is_some_and(|policy| policy_requires_approval(policy, request.operation, &decision.txn));
+    if !(wants || always_requires_approval(txn_ctx, request.operation)?) || mutation!(ApprovalsNotCounted) {
+        check_confirmation(txn_ctx, request)?;
+        return Ok(ApprovalVerdict::Proceed(decision));
     }
-    let asked = requested.asked.ok_or(InvalidRequest::BadRequest(
+    let idempotency_key = request.idempotency_key.ok_or(InvalidRequest::BadRequest(
         "a request id, as the call must be repeated when it is approved by custodians: use `claviger`",
     ))?;
-    let holders = custodians(txn_ctx.view)?;
-    let Some((place, found)) = filed(txn_ctx, &holders, requested, asked)? else {
-        check_confirmation(txn_ctx, requested)?;
-        let (txn, number) = file(txn_ctx, requested, asked, &holders, drbg)?;
-        return Ok(Verdict::NeedsApproval(
+    let holders = read_custodians(txn_ctx.view)?;
+    let Some((record_key, found)) = find_pending_by_call(txn_ctx, &holders, request, idempotency_key)? else {
+        check_confirmation(txn_ctx, request)?;
+        let (txn, number) = create_pending_approval(txn_ctx, request, idempotency_key, &holders, drbg)?;
+        return Ok(ApprovalVerdict::NeedsApproval(
             txn,
-            InvalidRequest::Unapproved(wanted(txn_ctx, requested.operation, &holders)?, number),
+            InvalidRequest::Unapproved(required_approvals(txn_ctx, request.operation, &holders)?, number),
         ));
     };
-    let wanted = wanted(txn_ctx, requested.operation, &holders)?;
-    let missing = wanted.saturating_sub(count(txn_ctx, &holders, &found, &mut decision.txn)?);
+    let wanted = required_approvals(txn_ctx, request.operation, &holders)?;
+    let missing = wanted.saturating_sub(count_valid_approvals(txn_ctx, &holders, &found, &mut decision.txn)?);
     if missing > 0 {
-        return Err(InvalidRequest::Unapproved(missing, found.petition.number()).into());
+        return Err(InvalidRequest::Unapproved(missing, found.pending.approval_id()).into());
     }
-    check_confirmation(txn_ctx, requested)?;
-    let done = ApprovalRecord { done: Some(txn_ctx.date()), ..found };
-    also(&mut decision.txn, exact(txn_ctx, place));
-    also(&mut decision.txn, Precondition::Exact(RecordKey::only(Table::Keyring), txn_ctx.keyring_version));
-    decision.txn.puts.push(txn_ctx.sealed_records().put(place, txn_ctx.view.version(&place), &done.to_bytes(), drbg));
-    Ok(Verdict::Go(decision))
+    check_confirmation(txn_ctx, request)?;
+    let done = ApprovalRecord { executed_at: Some(txn_ctx.display_time()), ..found };
+    add_precondition(&mut decision.txn, exact_precondition(txn_ctx, record_key));
+    add_precondition(
+        &mut decision.txn,
+        Precondition::Exact(RecordKey::singleton(Table::Keyring), txn_ctx.keyring_version),
+    );
+    decision.txn.puts.push(txn_ctx.sealed_records().seal_put(
+        record_key,
+        txn_ctx.view.version(&record_key),
+        &done.to_bytes(),
+        drbg,
+    ));
+    Ok(ApprovalVerdict::Proceed(decision))
 }
 
 /// True if the policy lists the operation, or if the transaction loosens the policy, whichever call makes it.
-fn waits(policy: &ApprovalPolicy, operation: Operation, txn: &Txn) -> bool {
-    let next = txn.puts.iter().find(|put| put.key == POLICY());
+fn policy_requires_approval(policy: &ApprovalPolicy, operation: Operation, txn: &Txn) -> bool {
+    let next = txn.puts.iter().find(|put| put.key == POLICY_KEY());
     let loosens =
         |put: &Put| ApprovalPolicy::from_bytes(&put.value).map_or(true, |next| policy.is_stricter_than(&next));
-    policy.covers(operation) || next.is_some_and(loosens)
+    policy.requires_approval(operation) || next.is_some_and(loosens)
 }
 
 /// True if a call needs approvals whatever the policy says, because the custodians' shares could become useless. If too
 /// few custodians are left one day, only another slot can unseal the cluster; and if an HSM is required in addition to
 /// the shares, that HSM can be lost. Also true if custodians approve in place of a security key.
-fn always_waits(txn_ctx: &TxnContext<'_>, operation: Operation) -> Result<bool, InternalError> {
+fn always_requires_approval(txn_ctx: &TxnContext<'_>, operation: Operation) -> Result<bool, InternalError> {
     let waits = match operation {
         Operation::RequireSlots | Operation::ConsentToResharing => true,
         // An exported key cannot be taken back.
         Operation::ExportKeyVersion => true,
         Operation::RemoveSlot => {
-            let slots = slots(txn_ctx.view)?;
-            takes_both(&slots) || slots.len() <= SLOTS_FREELY_REMOVED
+            let slots = read_slots(txn_ctx.view)?;
+            requires_custodians_and_hsm(&slots) || slots.len() <= SLOTS_FREELY_REMOVED
         }
         // Retiring a node removes the slots of its HSM too. That must not wait: the node may be stolen.
-        other => needs_custodians(txn_ctx.view, other)?,
+        other => needs_custodian_approval(txn_ctx.view, other)?,
     };
-    Ok(waits && txn_ctx.view.record(&RecordKey::only(Table::Custodians)).is_some())
+    Ok(waits && txn_ctx.view.record(&RecordKey::singleton(Table::Custodians)).is_some())
 }
 
 /// With this many slots or fewer, removing one needs approvals: fewer than two would be left.
@@ -151,65 +163,74 @@ const SLOTS_FREELY_REMOVED: usize = 2;
 /// How many approvals a call needs. Never more than the threshold: custodians may have agreed to new shares with a
 /// lower one since the policy was set. A call that always needs approvals needs as many as the threshold, or all other
 /// custodians if there are fewer.
-fn wanted(txn_ctx: &TxnContext<'_>, operation: Operation, holders: &Custodians) -> Result<usize, InternalError> {
-    let listed = |policy: &ApprovalPolicy| operation == Operation::SetApprovalPolicy || policy.covers(operation);
-    let by_policy = policy(txn_ctx)?.filter(listed).map_or(0, |policy| usize::from(policy.approvals()));
+fn required_approvals(
+    txn_ctx: &TxnContext<'_>,
+    operation: Operation,
+    holders: &Custodians,
+) -> Result<usize, InternalError> {
+    let listed =
+        |policy: &ApprovalPolicy| operation == Operation::SetApprovalPolicy || policy.requires_approval(operation);
+    let by_policy = read_approval_policy(txn_ctx)?.filter(listed).map_or(0, |policy| usize::from(policy.approvals()));
     let (threshold, others) = (usize::from(holders.threshold), holders.holders.len().saturating_sub(1));
-    let always = if always_waits(txn_ctx, operation)? { threshold.min(others) } else { 0 };
+    let always = if always_requires_approval(txn_ctx, operation)? { threshold.min(others) } else { 0 };
     Ok(by_policy.min(threshold).min(others).max(always))
 }
 
 /// The pending approval of the same call, if there is one.
-fn filed(
+fn find_pending_by_call(
     txn_ctx: &TxnContext<'_>,
     holders: &Custodians,
-    requested: &Requested<'_>,
-    asked: &IdempotencyKey,
+    request: &ChangeRequest<'_>,
+    idempotency_key: &IdempotencyKey,
 ) -> Result<Option<(RecordKey, ApprovalRecord)>, InternalError> {
-    let wanted = (requested.by, requested.operation, &asked.body[..]);
-    for (place, one) in all(txn_ctx)? {
-        let PendingApproval { requester, operation, body, .. } = &one.petition;
-        if (requester, *operation, &body[..]) == wanted && stands(txn_ctx, holders, &one)? {
-            return Ok(Some((place, one)));
+    let wanted = (request.requester, request.operation, &idempotency_key.body[..]);
+    for (record_key, entry) in read_all_approvals(txn_ctx)? {
+        let PendingApproval { requester, operation, body, .. } = &entry.pending;
+        if (requester, *operation, &body[..]) == wanted && is_still_pending(txn_ctx, holders, &entry)? {
+            return Ok(Some((record_key, entry)));
         }
     }
     Ok(None)
 }
 
 /// The pending approval of that number, if it can still be approved.
-fn waiting(
+fn find_pending_by_id(
     txn_ctx: &TxnContext<'_>,
     holders: &Custodians,
     number: &RequestId,
 ) -> Result<Option<ApprovalRecord>, InternalError> {
     let found =
-        txn_ctx.sealed_records().read::<ApprovalRecord>(txn_ctx.view, &txn_ctx.keyring.approval_record(number))?;
+        txn_ctx.sealed_records().read::<ApprovalRecord>(txn_ctx.view, &txn_ctx.keyring.approval_record_key(number))?;
     let Some((found, _)) = found else { return Ok(None) };
-    let stands = stands(txn_ctx, holders, &found)?;
+    let stands = is_still_pending(txn_ctx, holders, &found)?;
     Ok(Some(found).filter(|_| stands))
 }
 
 /// True if it can still be approved: it was not carried out and has not expired, and generation and custodians are the
 /// same.
-fn stands(txn_ctx: &TxnContext<'_>, holders: &Custodians, one: &ApprovalRecord) -> Result<bool, InternalError> {
-    let PendingApproval { generation, custodians, expires, .. } = &one.petition;
-    let same = (*generation, *custodians) == (self::generation(txn_ctx)?, digest(holders));
-    Ok(same && one.done.is_none() && txn_ctx.now < *expires)
+fn is_still_pending(
+    txn_ctx: &TxnContext<'_>,
+    holders: &Custodians,
+    entry: &ApprovalRecord,
+) -> Result<bool, InternalError> {
+    let PendingApproval { generation, custodians, expires, .. } = &entry.pending;
+    let same = (*generation, *custodians) == (self::current_generation(txn_ctx)?, custodians_digest(holders));
+    Ok(same && entry.executed_at.is_none() && txn_ctx.now < *expires)
 }
 
 /// Counts the approvals that are valid now, and adds their preconditions to the transaction.
-fn count(
+fn count_valid_approvals(
     txn_ctx: &TxnContext<'_>,
     holders: &Custodians,
     found: &ApprovalRecord,
     txn: &mut Txn,
 ) -> Result<usize, InternalError> {
-    also(txn, exact(txn_ctx, RecordKey::only(Table::Custodians)));
+    add_precondition(txn, exact_precondition(txn_ctx, RecordKey::singleton(Table::Custodians)));
     let mut count = 0;
     for approval in &found.approvals {
-        if counts(txn_ctx, holders, &found.petition, approval)? {
-            also(txn, exact(txn_ctx, RoleBinding::key(&approval.custodian)));
-            also(txn, exact(txn_ctx, DeniedRecord::key(&approval.key)));
+        if is_valid_approval(txn_ctx, holders, &found.pending, approval)? {
+            add_precondition(txn, exact_precondition(txn_ctx, RoleBinding::record_key(&approval.custodian)));
+            add_precondition(txn, exact_precondition(txn_ctx, DeniedRecord::record_key(&approval.key)));
             count += 1;
         }
     }
@@ -217,64 +238,71 @@ fn count(
 }
 
 /// True if the approval is of a current custodian, and the certificate that it came with is not denied.
-fn counts(
+fn is_valid_approval(
     txn_ctx: &TxnContext<'_>,
     holders: &Custodians,
-    petition: &PendingApproval,
+    pending: &PendingApproval,
     approval: &Approval,
 ) -> Result<bool, InternalError> {
-    let role_binding = read_open::<RoleBinding>(txn_ctx.view, &RoleBinding::key(&approval.custodian))?;
-    let may = role_binding.is_some_and(|(role_binding, _)| role_binding.roles.has(RoleKind::Custodian))
-        && txn_ctx.view.record(&DeniedRecord::key(&approval.key)).is_none();
-    Ok(may && holders.holders.iter().any(|holder| approval.counts(petition, &holder.keys)))
+    let role_binding = read_clear::<RoleBinding>(txn_ctx.view, &RoleBinding::record_key(&approval.custodian))?;
+    let may = role_binding.is_some_and(|(role_binding, _)| role_binding.roles.contains(RoleKind::Custodian))
+        && txn_ctx.view.record(&DeniedRecord::record_key(&approval.key)).is_none();
+    Ok(may && holders.holders.iter().any(|holder| approval.is_valid_for(pending, &holder.keys)))
 }
 
 /// Stores the call as a pending approval, and returns its number.
-fn file(
+fn create_pending_approval(
     txn_ctx: &TxnContext<'_>,
-    requested: &Requested<'_>,
-    asked: &IdempotencyKey,
+    request: &ChangeRequest<'_>,
+    idempotency_key: &IdempotencyKey,
     holders: &Custodians,
     drbg: &mut Drbg,
 ) -> Result<(Txn, RequestId), Error> {
-    if asked.body.len() > APPROVAL_BYTES_MAX {
+    if idempotency_key.body.len() > APPROVAL_BYTES_MAX {
         return Err(InvalidRequest::TooLong("a call that waits for approvals").into());
     }
-    let gone = room(txn_ctx, holders, requested.by)?;
-    let petition = PendingApproval {
+    let evicted = pick_approval_to_evict(txn_ctx, holders, request.requester)?;
+    let pending = PendingApproval {
         lineage: txn_ctx.lineage,
-        generation: generation(txn_ctx)?,
-        custodians: digest(holders),
-        nonce: drbg.fresh().spend(),
-        requester: requested.by.clone(),
-        operation: requested.operation,
-        body: asked.body.to_vec(),
+        generation: current_generation(txn_ctx)?,
+        custodians: custodians_digest(holders),
+        nonce: drbg.fresh().into_bytes(),
+        requester: request.requester.clone(),
+        operation: request.operation,
+        body: idempotency_key.body.to_vec(),
         expires: txn_ctx.now.plus_ms(APPROVAL_MS),
     };
-    let number = petition.number();
-    let filed = ApprovalRecord { petition, approvals: Vec::new(), done: None };
-    let place = txn_ctx.keyring.approval_record(&number);
-    let put = txn_ctx.sealed_records().put(place, txn_ctx.view.version(&place), &filed.to_bytes(), drbg);
-    let preconditions =
-        vec![exact(txn_ctx, RecordKey::only(Table::Custodians)), exact(txn_ctx, POLICY()), members(txn_ctx)];
-    Ok((unasked(txn_ctx, preconditions, vec![put], gone.into_iter().collect(), drbg), number))
+    let number = pending.approval_id();
+    let filed = ApprovalRecord { pending, approvals: Vec::new(), executed_at: None };
+    let record_key = txn_ctx.keyring.approval_record_key(&number);
+    let put = txn_ctx.sealed_records().seal_put(record_key, txn_ctx.view.version(&record_key), &filed.to_bytes(), drbg);
+    let preconditions = vec![
+        exact_precondition(txn_ctx, RecordKey::singleton(Table::Custodians)),
+        exact_precondition(txn_ctx, POLICY_KEY()),
+        approvals_unchanged_precondition(txn_ctx),
+    ];
+    Ok((background_txn(txn_ctx, preconditions, vec![put], evicted.into_iter().collect(), drbg), number))
 }
 
 /// Picks the pending approval to delete to make room for a new one: the requester's oldest that has no approval.
 /// Otherwise a stolen certificate could fill the limit and block the real requester.
-fn room(txn_ctx: &TxnContext<'_>, holders: &Custodians, by: &Identity) -> Result<Option<RecordKey>, Error> {
+fn pick_approval_to_evict(
+    txn_ctx: &TxnContext<'_>,
+    holders: &Custodians,
+    requester: &Identity,
+) -> Result<Option<RecordKey>, Error> {
     let (mut waiting, mut theirs) = (0, Vec::new());
-    for (place, one) in all(txn_ctx)? {
-        if stands(txn_ctx, holders, &one)? {
+    for (record_key, entry) in read_all_approvals(txn_ctx)? {
+        if is_still_pending(txn_ctx, holders, &entry)? {
             waiting += 1;
-            theirs.extend((one.petition.requester == *by).then_some((place, one)));
+            theirs.extend((entry.pending.requester == *requester).then_some((record_key, entry)));
         }
     }
     if theirs.len() < WAITING_OF_ONE_MAX && waiting < WAITING_MAX {
         return Ok(None);
     }
-    let unseen = theirs.iter().filter(|(_, one)| one.approvals.is_empty());
-    let oldest = unseen.min_by_key(|(_, one)| one.petition.expires).map(|(place, _)| *place);
+    let unseen = theirs.iter().filter(|(_, entry)| entry.approvals.is_empty());
+    let oldest = unseen.min_by_key(|(_, entry)| entry.pending.expires).map(|(record_key, _)| *record_key);
     oldest.map(Some).ok_or(InvalidRequest::TooMany("calls that wait for approvals").into())
 }
 
@@ -299,23 +327,23 @@ pub fn approve_request(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<(ApprovalRecord, usize)>, Error> {
-    let (holders, bearer) = (custodians(txn_ctx.view)?, permit.caller().identity().clone());
-    let found = waiting(txn_ctx, &holders, &req.id)?.ok_or(InvalidRequest::NotFound)?;
-    if found.petition.requester == bearer {
+    let (holders, bearer) = (read_custodians(txn_ctx.view)?, permit.caller().identity().clone());
+    let found = find_pending_by_id(txn_ctx, &holders, &req.id)?.ok_or(InvalidRequest::NotFound)?;
+    if found.pending.requester == bearer {
         return Err(InvalidRequest::OwnRequest.into());
     }
     let key = *permit.caller().key_hash();
-    let approval = Approval { custodian: bearer, signature: req.signature, time: txn_ctx.date(), key };
-    if !holders.holders.iter().any(|holder| approval.counts(&found.petition, &holder.keys)) {
+    let approval = Approval { custodian: bearer, signature: req.signature, time: txn_ctx.display_time(), key };
+    if !holders.holders.iter().any(|holder| approval.is_valid_for(&found.pending, &holder.keys)) {
         return Err(InvalidRequest::BadRequest("a signature of this call by a custodian who holds a share").into());
     }
-    let after = found.clone().with(approval);
-    let mut draft = Draft::by(txn_ctx, &permit);
-    draft.rely(&RecordKey::only(Table::Custodians));
+    let after = found.clone().with_approval(approval);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.require_unchanged(&RecordKey::singleton(Table::Custodians));
     if after != found {
-        draft.put_sealed(txn_ctx.keyring.approval_record(&req.id), &after.to_bytes(), drbg);
+        draft.put_sealed(txn_ctx.keyring.approval_record_key(&req.id), &after.to_bytes(), drbg);
     }
-    let wanted = wanted(txn_ctx, found.petition.operation, &holders)?;
+    let wanted = required_approvals(txn_ctx, found.pending.operation, &holders)?;
     Ok(draft.finish(metadata, &[], (after, wanted), drbg))
 }
 
@@ -330,19 +358,21 @@ pub fn withdraw_request(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    let place = txn_ctx.keyring.approval_record(&id);
-    let found =
-        txn_ctx.sealed_records().read::<ApprovalRecord>(txn_ctx.view, &place)?.filter(|(one, _)| one.done.is_none());
+    let record_key = txn_ctx.keyring.approval_record_key(&id);
+    let found = txn_ctx
+        .sealed_records()
+        .read::<ApprovalRecord>(txn_ctx.view, &record_key)?
+        .filter(|(entry, _)| entry.executed_at.is_none());
     found.ok_or(InvalidRequest::NotFound)?;
-    let mut draft = Draft::by(txn_ctx, &permit);
-    draft.delete(place);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.delete(record_key);
     Ok(draft.finish(metadata, &[], (), drbg))
 }
 
 /// A decision that changes nothing. Pass it to [`check_approvals`] to learn whether a call needs approvals, before the
 /// costly work for the real decision.
-pub fn nothing<A: Action>(txn_ctx: &TxnContext<'_>, permit: &Permit<A>, drbg: &mut Drbg) -> Decision<()> {
-    Draft::by(txn_ctx, permit).finish(TxnMetadata::default(), &[], (), drbg)
+pub fn empty_decision<A: Action>(txn_ctx: &TxnContext<'_>, permit: &Permit<A>, drbg: &mut Drbg) -> Decision<()> {
+    TxnDraft::from_permit(txn_ctx, permit).finish(TxnMetadata::default(), &[], (), drbg)
 }
 
 /// Sets which calls need approvals, and how many. [`check_approvals`] decides whether this change needs approvals
@@ -357,103 +387,116 @@ pub fn set_approval_policy(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    let holders = custodians(txn_ctx.view)?;
-    policy.suits(holders.threshold, holders.holders.len())?;
-    policy.operations().iter().try_for_each(|operation| txn_ctx.needs(operation.feature_level()))?;
-    let mut draft = Draft::by(txn_ctx, &permit);
-    draft.rely(&RecordKey::only(Table::Custodians));
-    draft.put_open(POLICY(), policy);
+    let holders = read_custodians(txn_ctx.view)?;
+    policy.check_satisfiable(holders.threshold, holders.holders.len())?;
+    policy.operations().iter().try_for_each(|operation| txn_ctx.require_feature_level(operation.feature_level()))?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.require_unchanged(&RecordKey::singleton(Table::Custodians));
+    draft.put_clear(POLICY_KEY(), policy);
     let lists = |policy: &ApprovalPolicy| policy.operations().contains(&Operation::CreateJoinTicket);
-    if lists(policy) && !self::policy(txn_ctx)?.as_ref().is_some_and(lists) {
+    if lists(policy) && !self::read_approval_policy(txn_ctx)?.as_ref().is_some_and(lists) {
         // Join tickets that one administrator created alone are no longer valid.
-        draft.also(Precondition::Members(TICKETS, txn_ctx.view.members_version(&TICKETS)));
-        txn_ctx.view.members(&TICKETS, None, usize::MAX).into_iter().for_each(|(ticket, _)| draft.delete(ticket));
+        draft.add_precondition(Precondition::Members(TICKETS, txn_ctx.view.collection_version(&TICKETS)));
+        txn_ctx
+            .view
+            .scan_collection(&TICKETS, None, usize::MAX)
+            .into_iter()
+            .for_each(|(ticket, _)| draft.delete(ticket));
     }
     Ok(draft.finish(metadata, &[], (), drbg))
 }
 
 /// One page of pending approvals, and of calls that were carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PendingApprovals {
+pub struct ApprovalListPage {
     /// None: no call needs approvals.
     pub policy: Option<ApprovalPolicy>,
     /// Each with the number of approvals that it needs; none if it cannot be carried out any more. A waiting call has
     /// only its valid approvals.
-    pub petitions: Vec<(ApprovalRecord, Option<usize>)>,
+    pub entries: Vec<(ApprovalRecord, Option<usize>)>,
     /// Where the next page begins, if there may be one.
     pub next: Option<[u8; 32]>,
 }
 
 /// Up to `limit` pending approvals and calls that were carried out, after `after`.
-pub fn petitions(
+pub fn list_approvals(
     txn_ctx: &TxnContext<'_>,
     after: Option<[u8; 32]>,
     limit: usize,
-) -> Result<PendingApprovals, InternalError> {
-    let found = txn_ctx.view.members(&PENDING_APPROVALS, after, limit);
-    let next = found.last().filter(|_| found.len() == limit).map(|(place, _)| place.tag);
-    let policy = policy(txn_ctx)?;
+) -> Result<ApprovalListPage, InternalError> {
+    let found = txn_ctx.view.scan_collection(&PENDING_APPROVALS, after, limit);
+    let next = found.last().filter(|_| found.len() == limit).map(|(record_key, _)| record_key.tag);
+    let policy = read_approval_policy(txn_ctx)?;
     // Without custodians there are no pending approvals.
-    let holders = custodians(txn_ctx.view).ok();
-    let read = |(place, record): &(RecordKey, _)| {
-        let one = txn_ctx.sealed_records().value::<ApprovalRecord>(place, record)?;
+    let holders = read_custodians(txn_ctx.view).ok();
+    let read = |(record_key, record): &(RecordKey, _)| {
+        let entry = txn_ctx.sealed_records().decode::<ApprovalRecord>(record_key, record)?;
         match &holders {
-            Some(holders) if stands(txn_ctx, holders, &one)? => {
-                let needs = wanted(txn_ctx, one.petition.operation, holders)?;
-                let ApprovalRecord { petition, approvals, done } = one;
-                let counted = approvals.into_iter().map(|one| Ok((counts(txn_ctx, holders, &petition, &one)?, one)));
+            Some(holders) if is_still_pending(txn_ctx, holders, &entry)? => {
+                let needs = required_approvals(txn_ctx, entry.pending.operation, holders)?;
+                let ApprovalRecord { pending, approvals, executed_at } = entry;
+                let counted = approvals
+                    .into_iter()
+                    .map(|approval| Ok((is_valid_approval(txn_ctx, holders, &pending, &approval)?, approval)));
                 let counted = counted.collect::<Result<Vec<_>, InternalError>>()?;
-                let approvals = counted.into_iter().filter(|(counts, _)| *counts).map(|(_, one)| one).collect();
-                Ok((ApprovalRecord { petition, approvals, done }, Some(needs)))
+                let approvals =
+                    counted.into_iter().filter(|(counts, _)| *counts).map(|(_, approval)| approval).collect();
+                Ok((ApprovalRecord { pending, approvals, executed_at }, Some(needs)))
             }
-            Some(_) | None => Ok((one, None)),
+            Some(_) | None => Ok((entry, None)),
         }
     };
-    let petitions = found.iter().map(read).collect::<Result<_, InternalError>>()?;
-    Ok(PendingApprovals { policy, petitions, next })
+    let entries = found.iter().map(read).collect::<Result<_, InternalError>>()?;
+    Ok(ApprovalListPage { policy, entries, next })
 }
 
 /// Deletes pending approvals that have expired, and calls that were carried out `DONE_MS` ago or are not among the
 /// newest `DONE_MAX`. None if there is nothing to delete.
 pub fn expire_approvals(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn>, InternalError> {
-    let (mut done, waited): (Vec<_>, Vec<_>) = all(txn_ctx)?.into_iter().partition(|(_, one)| one.done.is_some());
-    done.sort_unstable_by_key(|(_, one)| std::cmp::Reverse(one.done));
-    let old = |(at, (place, one)): (usize, (RecordKey, ApprovalRecord))| {
-        let since = one.done.map_or(0, |done| txn_ctx.now.since_ms(done));
-        (at >= DONE_MAX || since >= DONE_MS).then_some(place)
+    let (mut done, waited): (Vec<_>, Vec<_>) =
+        read_all_approvals(txn_ctx)?.into_iter().partition(|(_, entry)| entry.executed_at.is_some());
+    done.sort_unstable_by_key(|(_, entry)| std::cmp::Reverse(entry.executed_at));
+    let old = |(at, (record_key, entry)): (usize, (RecordKey, ApprovalRecord))| {
+        let since = entry.executed_at.map_or(0, |done| txn_ctx.now.since_ms(done));
+        (at >= DONE_MAX || since >= DONE_MS).then_some(record_key)
     };
-    let vain = waited.into_iter().filter(|(_, one)| one.petition.expires <= txn_ctx.now).map(|(place, _)| place);
-    let gone: Vec<RecordKey> = vain.chain(done.into_iter().enumerate().filter_map(old)).collect();
-    Ok((!gone.is_empty()).then(|| unasked(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), gone, drbg)))
+    let expired =
+        waited.into_iter().filter(|(_, entry)| entry.pending.expires <= txn_ctx.now).map(|(record_key, _)| record_key);
+    let gone: Vec<RecordKey> = expired.chain(done.into_iter().enumerate().filter_map(old)).collect();
+    Ok((!gone.is_empty())
+        .then(|| background_txn(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), gone, drbg)))
 }
 
-fn all(txn_ctx: &TxnContext<'_>) -> Result<Vec<(RecordKey, ApprovalRecord)>, InternalError> {
-    let found = txn_ctx.view.members(&PENDING_APPROVALS, None, usize::MAX);
-    found.iter().map(|(place, record)| Ok((*place, txn_ctx.sealed_records().value(place, record)?))).collect()
+fn read_all_approvals(txn_ctx: &TxnContext<'_>) -> Result<Vec<(RecordKey, ApprovalRecord)>, InternalError> {
+    let found = txn_ctx.view.scan_collection(&PENDING_APPROVALS, None, usize::MAX);
+    found
+        .iter()
+        .map(|(record_key, record)| Ok((*record_key, txn_ctx.sealed_records().decode(record_key, record)?)))
+        .collect()
 }
 
-fn policy(txn_ctx: &TxnContext<'_>) -> Result<Option<ApprovalPolicy>, InternalError> {
-    Ok(read_open(txn_ctx.view, &POLICY())?.map(|(policy, _): (_, Version)| policy))
+fn read_approval_policy(txn_ctx: &TxnContext<'_>) -> Result<Option<ApprovalPolicy>, InternalError> {
+    Ok(read_clear(txn_ctx.view, &POLICY_KEY())?.map(|(policy, _): (_, Version)| policy))
 }
 
-pub(super) fn generation(txn_ctx: &TxnContext<'_>) -> Result<u64, InternalError> {
-    let (newest, _) = newest_header(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
-    Ok(newest.header.generation)
+pub(super) fn current_generation(txn_ctx: &TxnContext<'_>) -> Result<u64, InternalError> {
+    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
+    Ok(newest.config.generation)
 }
 
-fn digest(custodians: &Custodians) -> Digest {
+fn custodians_digest(custodians: &Custodians) -> Digest {
     sha256(&[&custodians.to_bytes()])
 }
 
-fn exact(txn_ctx: &TxnContext<'_>, place: RecordKey) -> Precondition {
-    Precondition::Exact(place, txn_ctx.view.version(&place))
+fn exact_precondition(txn_ctx: &TxnContext<'_>, record_key: RecordKey) -> Precondition {
+    Precondition::Exact(record_key, txn_ctx.view.version(&record_key))
 }
 
-fn members(txn_ctx: &TxnContext<'_>) -> Precondition {
-    Precondition::Members(PENDING_APPROVALS, txn_ctx.view.members_version(&PENDING_APPROVALS))
+fn approvals_unchanged_precondition(txn_ctx: &TxnContext<'_>) -> Precondition {
+    Precondition::Members(PENDING_APPROVALS, txn_ctx.view.collection_version(&PENDING_APPROVALS))
 }
 
-fn also(txn: &mut Txn, precondition: Precondition) {
+fn add_precondition(txn: &mut Txn, precondition: Precondition) {
     if !txn.preconditions.contains(&precondition) {
         txn.preconditions.push(precondition);
     }

@@ -1,7 +1,7 @@
 //! Audit data in the ledger: signed heads of audit logs, and audit records that travelled in transactions.
 
 use super::TxnContext;
-use super::draft::unasked;
+use super::draft::background_txn;
 use crate::audit::SignedHead;
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
@@ -19,15 +19,20 @@ pub const CLOSED_MAX: usize = 256;
 ///
 /// # Panics
 /// If `closed` has more than [`CLOSED_MAX`] entries.
-pub fn audit_head(txn_ctx: &TxnContext<'_>, head: Option<&SignedHead>, closed: &[RecordKey], drbg: &mut Drbg) -> Txn {
+pub fn store_audit_head(
+    txn_ctx: &TxnContext<'_>,
+    head: Option<&SignedHead>,
+    closed: &[RecordKey],
+    drbg: &mut Drbg,
+) -> Txn {
     assert!(closed.len() <= CLOSED_MAX, "the caller counts the closed records");
     let put = |head: &SignedHead| Put {
-        key: RecordKey::numbered(Table::AuditHead, head.head.node.0),
+        key: RecordKey::from_number(Table::AuditHead, head.head.node.0),
         value: head.to_bytes(),
     };
     let deletes: BTreeSet<RecordKey> =
-        closed.iter().copied().filter(|page| txn_ctx.view.record(page).is_some()).collect();
-    unasked(txn_ctx, Vec::new(), head.map(put).into_iter().collect(), deletes.into_iter().collect(), drbg)
+        closed.iter().copied().filter(|key| txn_ctx.view.record(key).is_some()).collect();
+    background_txn(txn_ctx, Vec::new(), head.map(put).into_iter().collect(), deletes.into_iter().collect(), drbg)
 }
 
 /// Up to `limit` audit records that travelled in transactions, after the tag `after`, in canonical bytes. After
@@ -37,9 +42,9 @@ pub fn stored_audit_records(
     after: Option<[u8; 32]>,
     limit: usize,
 ) -> Result<Vec<(RecordKey, Vec<u8>)>, InternalError> {
-    let all = Collection { table: Table::Page, tenant: TenantTag::default() };
+    let all = Collection { table: Table::AuditRecord, tenant: TenantTag::default() };
     let open = |(key, record): &(RecordKey, crate::record::Record)| {
         Ok((*key, txn_ctx.sealed_records().open(key, record)?.expose().to_vec()))
     };
-    txn_ctx.view.members(&all, after, limit).iter().map(open).collect()
+    txn_ctx.view.scan_collection(&all, after, limit).iter().map(open).collect()
 }

@@ -11,33 +11,33 @@ use crate::txn::{Effect, Precondition, Put, Txn};
 
 /// A transaction without a caller, for background work. It has a precondition for every record that it writes, at the
 /// version in the view.
-pub(crate) fn unasked(
+pub(crate) fn background_txn(
     txn_ctx: &TxnContext<'_>,
     mut preconditions: Vec<Precondition>,
     puts: Vec<Put>,
     deletes: Vec<RecordKey>,
     drbg: &mut Drbg,
 ) -> Txn {
-    preconditions.extend(keyring_behind(txn_ctx, &puts));
+    preconditions.extend(keyring_precondition(txn_ctx, &puts));
     for key in puts.iter().map(|put| &put.key).chain(&deletes) {
         let precondition = Precondition::Exact(*key, txn_ctx.view.version(key));
         if !preconditions.contains(&precondition) {
             preconditions.push(precondition);
         }
     }
-    let (id, txn_count, decided_at) = (TxnId(drbg.fresh().spend()), txn_ctx.txn_count, txn_ctx.now);
+    let (id, txn_count, decided_at) = (TxnId(drbg.fresh().into_bytes()), txn_ctx.txn_count, txn_ctx.now);
     Txn { id, txn_count, decided_at, preconditions, puts, deletes, effect: Effect::Records }
 }
 
 /// A transaction with sealed records, or with a new keyring, is accepted only while the keyring that it was made with
 /// is current. It may wait for long before it is signed, and the next keyring may no longer have its barrier term.
-fn keyring_behind(txn_ctx: &TxnContext<'_>, puts: &[Put]) -> Option<Precondition> {
-    let rests = puts.iter().any(|put| put.key.table.sealed() || put.key.table == Table::Keyring);
-    rests.then(|| Precondition::Exact(RecordKey::only(Table::Keyring), txn_ctx.keyring_version))
+fn keyring_precondition(txn_ctx: &TxnContext<'_>, puts: &[Put]) -> Option<Precondition> {
+    let uses_keyring = puts.iter().any(|put| put.key.table.is_sealed() || put.key.table == Table::Keyring);
+    uses_keyring.then(|| Precondition::Exact(RecordKey::singleton(Table::Keyring), txn_ctx.keyring_version))
 }
 
 /// The records to write so far, and their preconditions.
-pub(crate) struct Draft<'d, 'a> {
+pub(crate) struct TxnDraft<'d, 'a> {
     txn_ctx: &'d TxnContext<'a>,
     /// None for a change that the node makes by itself.
     caller: Option<Caller>,
@@ -47,27 +47,27 @@ pub(crate) struct Draft<'d, 'a> {
     deletes: Vec<RecordKey>,
 }
 
-impl<'d, 'a> Draft<'d, 'a> {
+impl<'d, 'a> TxnDraft<'d, 'a> {
     /// Starts with the preconditions of the permit.
-    pub fn by<A: Action>(txn_ctx: &'d TxnContext<'a>, permit: &Permit<A>) -> Self {
+    pub fn from_permit<A: Action>(txn_ctx: &'d TxnContext<'a>, permit: &Permit<A>) -> Self {
         let (caller, preconditions) = (Some(permit.caller().clone()), permit.preconditions().to_vec());
-        Draft { caller, preconditions, ..Draft::scheduled(txn_ctx, A::OPERATION) }
+        TxnDraft { caller, preconditions, ..TxnDraft::for_scheduled_change(txn_ctx, A::OPERATION) }
     }
 
     /// For a change that a schedule asks for.
-    pub fn scheduled(txn_ctx: &'d TxnContext<'a>, operation: Operation) -> Self {
-        Draft { txn_ctx, caller: None, operation, preconditions: Vec::new(), puts: Vec::new(), deletes: Vec::new() }
+    pub fn for_scheduled_change(txn_ctx: &'d TxnContext<'a>, operation: Operation) -> Self {
+        TxnDraft { txn_ctx, caller: None, operation, preconditions: Vec::new(), puts: Vec::new(), deletes: Vec::new() }
     }
 
     /// Adds the precondition that this record, or its absence, is unchanged.
-    pub fn rely(&mut self, key: &RecordKey) -> Version {
+    pub fn require_unchanged(&mut self, key: &RecordKey) -> Version {
         let version = self.txn_ctx.view.version(key);
-        self.also(Precondition::Exact(*key, version));
+        self.add_precondition(Precondition::Exact(*key, version));
         version
     }
 
     /// Adds a precondition, unless it is there already.
-    pub fn also(&mut self, precondition: Precondition) {
+    pub fn add_precondition(&mut self, precondition: Precondition) {
         if !self.preconditions.contains(&precondition) {
             self.preconditions.push(precondition);
         }
@@ -75,27 +75,27 @@ impl<'d, 'a> Draft<'d, 'a> {
 
     /// Writes a record of a sealed table.
     pub fn put_sealed(&mut self, key: RecordKey, plaintext: &[u8], drbg: &mut Drbg) {
-        let replaces = self.rely(&key);
-        self.puts.push(self.txn_ctx.sealed_records().put(key, replaces, plaintext, drbg));
+        let replaces = self.require_unchanged(&key);
+        self.puts.push(self.txn_ctx.sealed_records().seal_put(key, replaces, plaintext, drbg));
     }
 
     /// Writes a record of an unencrypted table.
-    pub fn put_open(&mut self, key: RecordKey, value: &impl Canonical) {
-        assert!(!key.table.sealed(), "only open tables are written in clear");
-        self.rely(&key);
+    pub fn put_clear(&mut self, key: RecordKey, value: &impl Canonical) {
+        assert!(!key.table.is_sealed(), "only open tables are written in clear");
+        self.require_unchanged(&key);
         self.puts.push(Put { key, value: value.to_bytes() });
     }
 
     /// Writes an encoded record of an unencrypted table.
     pub fn put(&mut self, put: Put) {
-        assert!(!put.key.table.sealed(), "only open tables are written as they are");
-        self.rely(&put.key);
+        assert!(!put.key.table.is_sealed(), "only open tables are written as they are");
+        self.require_unchanged(&put.key);
         self.puts.push(put);
     }
 
     /// Deletes a record if it exists.
     pub fn delete(&mut self, key: RecordKey) {
-        self.rely(&key);
+        self.require_unchanged(&key);
         if self.txn_ctx.view.record(&key).is_some() {
             self.deletes.push(key);
         }
@@ -103,26 +103,26 @@ impl<'d, 'a> Draft<'d, 'a> {
 
     /// Adds the request record and the audit record. A repeated request gets `answer`.
     pub fn finish<T>(mut self, metadata: TxnMetadata, answer: &[u8], outcome: T, drbg: &mut Drbg) -> Decision<T> {
-        let txn = TxnId(drbg.fresh().spend());
+        let txn = TxnId(drbg.fresh().into_bytes());
         if let (Some(IdempotencyKey { id, hash, .. }), Some(caller)) = (&metadata.request, &self.caller) {
             let (operation, expires) = (self.operation, self.txn_ctx.now.plus_ms(requests::REQUEST_KEPT_MS));
             let record = RequestRecord { operation, hash: *hash, expires, outcome: answer.to_vec() };
-            self.put_sealed(self.txn_ctx.keyring.request_record(caller.identity(), id), &record.to_bytes(), drbg);
+            self.put_sealed(self.txn_ctx.keyring.request_record_key(caller.identity(), id), &record.to_bytes(), drbg);
         }
-        if let Some(page) = &metadata.page {
-            self.put_sealed(self.txn_ctx.keyring.audit_record_key(&txn.0), page, drbg);
+        if let Some(audit_record) = &metadata.audit_record {
+            self.put_sealed(self.txn_ctx.keyring.audit_record_key(&txn.0), audit_record, drbg);
         }
-        Decision { txn: self.close(txn), outcome }
+        Decision { txn: self.into_txn(txn), outcome }
     }
 
-    /// As [`Draft::finish`], for an outcome that is only a number.
-    pub fn finish_numbered(self, metadata: TxnMetadata, number: u64, drbg: &mut Drbg) -> Decision<u64> {
+    /// As [`TxnDraft::finish`], for an outcome that is only a number.
+    pub fn finish_with_number(self, metadata: TxnMetadata, number: u64, drbg: &mut Drbg) -> Decision<u64> {
         self.finish(metadata, &number.to_be_bytes(), number, drbg)
     }
 
-    fn close(mut self, id: TxnId) -> Txn {
-        if let Some(precondition) = keyring_behind(self.txn_ctx, &self.puts) {
-            self.also(precondition);
+    fn into_txn(mut self, id: TxnId) -> Txn {
+        if let Some(precondition) = keyring_precondition(self.txn_ctx, &self.puts) {
+            self.add_precondition(precondition);
         }
         let txn = Txn {
             id,
@@ -133,7 +133,7 @@ impl<'d, 'a> Draft<'d, 'a> {
             deletes: self.deletes,
             effect: Effect::Records,
         };
-        assert!(txn.relies_on_what_it_writes(), "a decision relies on every record that it writes");
+        assert!(txn.has_precondition_for_every_write(), "a decision relies on every record that it writes");
         txn
     }
 }

@@ -1,8 +1,8 @@
 //! Raises the feature level of the cluster, once all members read the next one.
 
 use super::TxnContext;
-use super::draft::unasked;
-use super::members::roster;
+use super::draft::background_txn;
+use super::members::read_member_list;
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::InternalError;
@@ -15,16 +15,16 @@ use crate::txn::{Precondition, Put, Txn};
 pub fn raise_feature_level(
     txn_ctx: &TxnContext<'_>,
     to: FeatureLevel,
-    seen: u64,
+    member_list_epoch: u64,
     drbg: &mut Drbg,
 ) -> Result<Option<Txn>, InternalError> {
-    if FeatureLevel::of(txn_ctx.view) >= to || roster(txn_ctx.view)?.epoch != seen {
+    if FeatureLevel::from_view(txn_ctx.view) >= to || read_member_list(txn_ctx.view)?.epoch != member_list_epoch {
         return Ok(None);
     }
-    let members = RecordKey::only(Table::MemberList);
+    let members = RecordKey::singleton(Table::MemberList);
     let preconditions = vec![Precondition::Exact(members, txn_ctx.view.version(&members))];
-    let put = Put { key: FeatureLevel::key(), value: to.to_bytes() };
-    Ok(Some(unasked(txn_ctx, preconditions, vec![put], Vec::new(), drbg)))
+    let put = Put { key: FeatureLevel::record_key(), value: to.to_bytes() };
+    Ok(Some(background_txn(txn_ctx, preconditions, vec![put], Vec::new(), drbg)))
 }
 
 #[cfg(test)]
@@ -34,19 +34,19 @@ mod tests {
     use crate::txn::Conflict;
 
     #[test]
-    fn the_level_rises_once_and_only_with_the_members_that_were_asked() {
-        let mut cluster = TestCluster::founded();
-        let epoch = roster(&cluster.records).unwrap().epoch;
+    fn feature_level_rises_once_and_only_if_member_list_is_unchanged() {
+        let mut cluster = TestCluster::new();
+        let epoch = read_member_list(&cluster.records).unwrap().epoch;
         let raise = |cluster: &mut TestCluster, to, seen| {
-            let mut luck = cluster.luck();
-            raise_feature_level(&cluster.txn_ctx(), to, seen, &mut luck).unwrap()
+            let mut drbg = cluster.fork_drbg();
+            raise_feature_level(&cluster.txn_ctx(), to, seen, &mut drbg).unwrap()
         };
-        assert_eq!(FeatureLevel::of(&cluster.records), FeatureLevel::FIRST);
+        assert_eq!(FeatureLevel::from_view(&cluster.records), FeatureLevel::FIRST);
         assert!(raise(&mut cluster, FeatureLevel(2), epoch + 1).is_none(), "those are other members");
         assert!(raise(&mut cluster, FeatureLevel::FIRST, epoch).is_none());
         let (first, late) = (raise(&mut cluster, FeatureLevel(2), epoch), raise(&mut cluster, FeatureLevel(2), epoch));
         cluster.apply(&first.unwrap()).unwrap();
-        assert_eq!(FeatureLevel::of(&cluster.records), FeatureLevel(2));
+        assert_eq!(FeatureLevel::from_view(&cluster.records), FeatureLevel(2));
         assert!(raise(&mut cluster, FeatureLevel(2), epoch).is_none());
         assert!(matches!(cluster.apply(&late.unwrap()), Err(Conflict::Record(..))));
     }

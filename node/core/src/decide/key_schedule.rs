@@ -1,12 +1,12 @@
 //! Rotates and destroys what is due. Each transaction relies on the version of the key's record, so it happens once, however many
 //! nodes decide it.
 
-use super::draft::Draft;
-use super::keys::{rotate, written};
+use super::draft::TxnDraft;
+use super::keys::{apply_rotation, write_key_and_finish};
 use super::{Decision, TxnContext, TxnMetadata, read_key};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError};
-use crate::key::{KeyRecord, Rotation, VersionState};
+use crate::key::{KeyRecord, RotationSchedule, VersionState};
 use crate::mutation;
 use crate::name::KeyName;
 use crate::policy::Operation;
@@ -21,34 +21,34 @@ pub struct VoterClocks {
     /// Most clocks have not passed this time.
     pub latest: UnixMs,
     /// True if the clock of a voter has jumped in the last day.
-    pub leapt: bool,
+    pub jumped: bool,
 }
 
 impl VoterClocks {
     /// From the clocks of the voters that have answered. None if they are no majority.
-    pub fn of(mut clocks: Vec<UnixMs>, voters: usize) -> Option<VoterClocks> {
+    pub fn from_clocks(mut clocks: Vec<UnixMs>, voters: usize) -> Option<VoterClocks> {
         clocks.sort_unstable();
         Some(VoterClocks {
             earliest: *clocks.iter().rev().nth(voters / 2)?,
             latest: *clocks.get(voters / 2)?,
-            leapt: false,
+            jumped: false,
         })
     }
 }
 
 /// Up to `limit` keys of all tenants, with their record keys. One unreadable record does not hide the others.
-pub fn keys_after(
+pub fn scan_keys(
     txn_ctx: &TxnContext<'_>,
     after: Option<RecordKey>,
     limit: usize,
 ) -> Vec<(RecordKey, Result<KeyRecord, InternalError>)> {
-    let found = txn_ctx.view.all(Some(&after.unwrap_or(RecordKey::only(Table::Key))), limit);
-    let keys = found.iter().take_while(|(place, _)| place.table == Table::Key);
-    keys.map(|(place, record)| (*place, txn_ctx.sealed_records().value(place, record))).collect()
+    let found = txn_ctx.view.scan_all(Some(&after.unwrap_or(RecordKey::singleton(Table::Key))), limit);
+    let keys = found.iter().take_while(|(record_key, _)| record_key.table == Table::Key);
+    keys.map(|(record_key, record)| (*record_key, txn_ctx.sealed_records().decode(record_key, record))).collect()
 }
 
 /// None if the key is not due. The next period begins now, so an outage of many periods causes one rotation.
-pub fn rotate_due(
+pub fn rotate_key_if_due(
     txn_ctx: &TxnContext<'_>,
     name: &KeyName,
     clocks: VoterClocks,
@@ -58,48 +58,52 @@ pub fn rotate_due(
     let Some((mut key, _)) = read_key(txn_ctx, name)?.filter(|(key, _)| key.is_rotation_due(clocks.earliest)) else {
         return Ok(None);
     };
-    let (mut draft, before) = (Draft::scheduled(txn_ctx, Operation::RotateKey), key.policy);
-    rotate(txn_ctx, &mut draft, &mut key, txn_ctx.date().clamp(clocks.earliest, clocks.latest), drbg)?;
+    let (mut draft, before) = (TxnDraft::for_scheduled_change(txn_ctx, Operation::RotateKey), key.policy);
+    apply_rotation(txn_ctx, &mut draft, &mut key, txn_ctx.display_time().clamp(clocks.earliest, clocks.latest), drbg)?;
     if mutation!(RotatedTwice) {
         key.policy = before;
     }
-    written(draft, txn_ctx, key, metadata, drbg).map(Some)
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg).map(Some)
 }
 
 /// Begins a new period now. None unless the key's next rotation is more than a period away.
-pub fn reschedule(
+pub fn reschedule_rotation(
     txn_ctx: &TxnContext<'_>,
     name: &KeyName,
     clocks: VoterClocks,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Option<Decision<KeyRecord>>, Error> {
-    let Some((mut key, _)) = read_key(txn_ctx, name)?.filter(|(key, _)| key.is_rotation_too_far(clocks.latest)) else {
+    let Some((mut key, _)) = read_key(txn_ctx, name)?.filter(|(key, _)| key.is_rotation_too_far_ahead(clocks.latest))
+    else {
         return Ok(None);
     };
-    key.policy.rotation = key.policy.rotation.and_then(|old| Rotation::starting(clocks.latest, old.period_ms));
-    written(Draft::scheduled(txn_ctx, Operation::UpdateKey), txn_ctx, key, metadata, drbg).map(Some)
+    key.policy.rotation =
+        key.policy.rotation.and_then(|old| RotationSchedule::starting_at(clocks.latest, old.period_ms));
+    write_key_and_finish(TxnDraft::for_scheduled_change(txn_ctx, Operation::UpdateKey), txn_ctx, key, metadata, drbg)
+        .map(Some)
 }
 
 /// Deletes the material of a version. None if it is not due.
-pub fn destroy_due(
+pub fn destroy_version_if_due(
     txn_ctx: &TxnContext<'_>,
     (name, number): (&KeyName, u32),
     clocks: VoterClocks,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Option<Decision<KeyRecord>>, Error> {
-    let is_due = |key: &KeyRecord| key.due_for_destruction(clocks.earliest).any(|version| version.number == number);
+    let is_due =
+        |key: &KeyRecord| key.versions_due_for_destruction(clocks.earliest).any(|version| version.number == number);
     let Some((mut key, _)) = read_key(txn_ctx, name)?.filter(|(key, _)| is_due(key)) else { return Ok(None) };
-    let mut draft = Draft::scheduled(txn_ctx, Operation::DestroyKeyVersion);
+    let mut draft = TxnDraft::for_scheduled_change(txn_ctx, Operation::DestroyKeyVersion);
     for version in key.versions.iter_mut().filter(|version| version.number == number) {
         version.state = VersionState::Destroyed(clocks.earliest);
         if !mutation!(DestroyedStillOpens) {
-            draft.delete(txn_ctx.keyring.material_record(&key.id, number, &version.material));
+            draft.delete(txn_ctx.keyring.material_record_key(&key.id, number, &version.material));
         }
     }
     draft.put_sealed(RecordKey::last_destruction(), &[], drbg);
-    written(draft, txn_ctx, key, metadata, drbg).map(Some)
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg).map(Some)
 }
 
 #[cfg(test)]
@@ -107,11 +111,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_wrong_clock_of_three_leaves_the_true_time_between_the_bounds() {
-        let of = |clocks: &[u64]| {
-            VoterClocks::of(clocks.iter().copied().map(UnixMs).collect(), 3).map(|of| (of.earliest.0, of.latest.0))
+    fn voter_clocks_bound_true_time_despite_one_wrong_clock() {
+        let bounds = |clocks: &[u64]| {
+            VoterClocks::from_clocks(clocks.iter().copied().map(UnixMs).collect(), 3)
+                .map(|voter_clocks| (voter_clocks.earliest.0, voter_clocks.latest.0))
         };
-        assert_eq!([of(&[50, 99, 50]), of(&[1, 50, 50])], [Some((50, 50)); 2]);
-        assert_eq!([of(&[99, 50]), of(&[50, 1]), of(&[99])], [Some((50, 99)), Some((1, 50)), None]);
+        assert_eq!([bounds(&[50, 99, 50]), bounds(&[1, 50, 50])], [Some((50, 50)); 2]);
+        assert_eq!([bounds(&[99, 50]), bounds(&[50, 1]), bounds(&[99])], [Some((50, 99)), Some((1, 50)), None]);
     }
 }

@@ -1,7 +1,7 @@
 //! Imports and exports versions of keys.
 
-use super::draft::Draft;
-use super::keys::{add_version, new_key, next_number, present, written};
+use super::draft::TxnDraft;
+use super::keys::{add_version, new_key, next_version_number, read_existing_key, write_key_and_finish};
 use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key};
 use crate::algorithm::{Algorithm, Purpose};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
@@ -26,7 +26,7 @@ pub struct VersionId {
 
 impl VersionId {
     /// Sets the check value for this secret, given in its stored form.
-    pub fn checked(self, algorithm: Algorithm, secret: &SecretBytes) -> VersionId {
+    pub fn with_check_value(self, algorithm: Algorithm, secret: &SecretBytes) -> VersionId {
         let id = VersionId { check: None, ..self }.to_bytes();
         let digest = sha256(&[b"claviger/v1/version-check\0", &id, &algorithm.to_bytes(), secret.expose()]);
         VersionId { check: digest.0.first_chunk().copied(), ..self }
@@ -60,16 +60,17 @@ pub fn import_key(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    if req.algorithm.check(Purpose::Unwrap).is_ok() {
+    if req.algorithm.check_purpose(Purpose::Unwrap).is_ok() {
         return Err(InvalidRequest::BadField("algorithm", "is that of wrapping keys, which cannot be imported").into());
     }
-    if req.version_id.is_some_and(|id| id.check.is_some() && id.checked(req.algorithm, secret) != id) {
-        let why = "belongs to another export: give the version id and the algorithm that were printed for this file";
-        return Err(InvalidRequest::BadField("version_id", why).into());
+    if req.version_id.is_some_and(|id| id.check.is_some() && id.with_check_value(req.algorithm, secret) != id) {
+        let message =
+            "belongs to another export: give the version id and the algorithm that were printed for this file";
+        return Err(InvalidRequest::BadField("version_id", message).into());
     }
-    let mut draft = Draft::by(txn_ctx, &permit);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let mut key = match read_key(txn_ctx, permit.key())? {
-        Some((key, _)) => check_addition(&key, req).map(|()| key)?,
+        Some((key, _)) => check_can_import_version(&key, req).map(|()| key)?,
         None => {
             let options = KeyOptions { rotation_period_ms: Some(0), ..KeyOptions::default() };
             let new = CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone(), options };
@@ -79,19 +80,19 @@ pub fn import_key(
     };
     let (number, material) = match req.version_id {
         Some(id) => (id.number, id.material),
-        None => (next_number(&key)?, MaterialId(drbg.fresh().spend())),
+        None => (next_version_number(&key)?, MaterialId(drbg.fresh().into_bytes())),
     };
     // The id alone says where material is stored, so this import would overwrite that of another key.
-    let is_taken = txn_ctx.view.record(&txn_ctx.keyring.material_record(&key.id, number, &material)).is_some();
+    let is_taken = txn_ctx.view.record(&txn_ctx.keyring.material_record_key(&key.id, number, &material)).is_some();
     if is_taken || key.version(number).is_some() {
         return Err(InvalidRequest::BadField("version_id", "names a version that this cluster has already").into());
     }
-    let version = KeyVersion { origin: Origin::Imported, ..KeyVersion::new(number, material, txn_ctx.date()) };
+    let version = KeyVersion { origin: Origin::Imported, ..KeyVersion::new(number, material, txn_ctx.display_time()) };
     add_version(txn_ctx, &mut draft, &mut key, version, secret, drbg)?;
-    written(draft, txn_ctx, key, metadata, drbg)
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
-fn check_addition(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(), InvalidRequest> {
+fn check_can_import_version(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(), InvalidRequest> {
     if key.versions.iter().all(|version| version.origin == Origin::Generated) {
         return Err(InvalidRequest::BadField("name", "is that of a key that was generated here; choose a new name"));
     }
@@ -104,7 +105,7 @@ fn check_addition(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(), Invalid
     if req.version_id.is_some_and(|id| id.key != key.id) {
         return Err(InvalidRequest::BadField("version_id", "belongs to another key than the versions imported before"));
     }
-    key.working().map(drop)
+    key.require_enabled().map(drop)
 }
 
 /// Records an export, and uses up its approvals. The wrapped key is made afterwards: stored as the answer, it would outlive the
@@ -116,13 +117,13 @@ pub fn export_key_version(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    let (key, _) = present(txn_ctx, &permit)?;
+    let (key, _) = read_existing_key(txn_ctx, &permit)?;
     if !key.policy.exportable {
-        let why = "this key was not created as exportable; to move its data, re-encrypt that with a key that was";
-        return Err(InvalidRequest::Unmet(why).into());
+        let message = "this key was not created as exportable; to move its data, re-encrypt that with a key that was";
+        return Err(InvalidRequest::FailedPrecondition(message).into());
     }
-    key.decrypting(number)?;
-    let mut draft = Draft::by(txn_ctx, &permit);
-    draft.rely(&txn_ctx.keyring.key_record(&key.name));
+    key.version_for_decryption(number)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.require_unchanged(&txn_ctx.keyring.key_record_key(&key.name));
     Ok(draft.finish(metadata, &[], (), drbg))
 }

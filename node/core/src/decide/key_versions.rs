@@ -1,7 +1,7 @@
 //! Enables and disables single versions of a key, schedules their destruction, and restores them.
 
-use super::draft::Draft;
-use super::keys::{present, written};
+use super::draft::TxnDraft;
+use super::keys::{read_existing_key, write_key_and_finish};
 use super::{Decision, TxnContext, TxnMetadata, read_tenant};
 use crate::drbg::Drbg;
 use crate::error::{Error, InvalidRequest};
@@ -10,7 +10,8 @@ use crate::name::KeyName;
 use crate::policy::{Action, Permit};
 use crate::time::UnixMs;
 
-const PRIMARY: &str = "this is the primary version: rotate the key first, or destroy all of its versions";
+const PRIMARY_VERSION_MESSAGE: &str =
+    "this is the primary version: rotate the key first, or destroy all of its versions";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VersionChange {
@@ -37,21 +38,21 @@ impl VersionChange {
                 Ok(DestroyScheduled(from.plus_ms(wait_ms)))
             }
             (VersionChange::Restore, Enabled | Disabled) => {
-                Err(InvalidRequest::Unmet("there is no scheduled destruction to take back"))
+                Err(InvalidRequest::FailedPrecondition("there is no scheduled destruction to take back"))
             }
         }
     }
 }
 
 /// Changes version `number`. Without one, changes all versions whose state allows it; at least one must.
-pub fn change_versions<A: Action<On = KeyName>>(
+pub fn change_version_states<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<A>,
     (change, number): (VersionChange, Option<u32>),
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    let ((mut key, _), mut draft) = (present(txn_ctx, &permit)?, Draft::by(txn_ctx, &permit));
+    let ((mut key, _), mut draft) = (read_existing_key(txn_ctx, &permit)?, TxnDraft::from_permit(txn_ctx, &permit));
     let mut wait_ms = key.policy.destroy_wait_ms;
     if let VersionChange::Destroy(_) | VersionChange::DestroyIncludingLast(_) = change {
         if key.policy.protected {
@@ -61,9 +62,9 @@ pub fn change_versions<A: Action<On = KeyName>>(
         let ends_key = matches!(change, VersionChange::DestroyIncludingLast(_))
             && others.all(|version| version.state.is_scheduled() || version.state.is_destroyed());
         if number == Some(key.primary) && !ends_key {
-            return Err(InvalidRequest::Unmet(PRIMARY).into());
+            return Err(InvalidRequest::FailedPrecondition(PRIMARY_VERSION_MESSAGE).into());
         }
-        draft.rely(&txn_ctx.keyring.tenant_record(&key.name.tenant));
+        draft.require_unchanged(&txn_ctx.keyring.tenant_record_key(&key.name.tenant));
         wait_ms = wait_ms.max(read_tenant(txn_ctx, &key.name.tenant)?.destroy_wait_ms);
     }
     let mut changed = Err(InvalidRequest::BadVersion);
@@ -71,5 +72,5 @@ pub fn change_versions<A: Action<On = KeyName>>(
         changed = changed.or(change.apply(version.state, wait_ms).map(|state| version.state = state));
     }
     changed?;
-    written(draft, txn_ctx, key, metadata, drbg)
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }

@@ -1,8 +1,8 @@
 //! Operations on keys: create, rotate, enable, disable, update, list.
 
-use super::draft::Draft;
-use super::tenants::admit_key;
-use super::{Decision, PAGE_BYTES_MAX, TxnContext, TxnMetadata};
+use super::draft::TxnDraft;
+use super::tenants::charge_key_quota;
+use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
 use crate::algorithm::Purpose;
 use crate::codec::Canonical;
 use crate::crypto::private;
@@ -10,11 +10,11 @@ use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
 use crate::key::{
-    Algorithm, DESTROY_WAIT_MS, KeyPolicy, KeyRecord, KeyState, KeyVersion, LABELS_MAX, Labels, Rotation, VERSIONS_MAX,
-    VersionState,
+    Algorithm, DESTROY_WAIT_MS, KeyPolicy, KeyRecord, KeyState, KeyVersion, LABELS_MAX, Labels, RotationSchedule,
+    VERSIONS_MAX, VersionState,
 };
 use crate::keyring::Keyring;
-use crate::material::{Material, MaterialContext, Usage, WrappingKeys};
+use crate::material::{Material, MaterialContext, UsageMask, WrappingKeys};
 use crate::mutation;
 use crate::name::{KeyId, KeyName, MaterialId};
 use crate::policy::{
@@ -75,42 +75,45 @@ pub fn create_key(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    let mut draft = Draft::by(txn_ctx, &permit);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let next_rotation = req.options.next_rotation;
     let mut key = new_key(txn_ctx, &mut draft, permit.key(), req, drbg)?;
-    generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.date(), drbg)?;
-    move_rotation(&mut key, next_rotation, txn_ctx.date())?;
-    written(draft, txn_ctx, key, metadata, drbg)
+    generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
+    set_next_rotation(&mut key, next_rotation, txn_ctx.display_time())?;
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
 /// A key without versions, with the defaults of its tenant, and counted against its quota.
 pub(super) fn new_key(
     txn_ctx: &TxnContext<'_>,
-    draft: &mut Draft<'_, '_>,
+    draft: &mut TxnDraft<'_, '_>,
     name: &KeyName,
     req: CreateKeyRequest,
     drbg: &mut Drbg,
 ) -> Result<KeyRecord, Error> {
     let CreateKeyRequest { algorithm, labels, options } = req;
-    bounded(&labels)?;
-    if txn_ctx.view.record(&txn_ctx.keyring.key_record(name)).is_some() {
+    check_label_count(&labels)?;
+    if txn_ctx.view.record(&txn_ctx.keyring.key_record_key(name)).is_some() {
         return Err(InvalidRequest::AlreadyExists.into());
     }
-    txn_ctx.accepts_keys()?;
-    let (tenant, now) = (admit_key(txn_ctx, draft, &name.tenant, drbg)?, txn_ctx.date());
+    txn_ctx.check_accepts_new_keys()?;
+    let (tenant, now) = (charge_key_quota(txn_ctx, draft, &name.tenant, drbg)?, txn_ctx.display_time());
     let default_wait_ms = if tenant.destroy_wait_ms > 0 { tenant.destroy_wait_ms } else { DESTROY_WAIT_MS };
     let destroy_wait_ms = options.destroy_wait_ms.unwrap_or(default_wait_ms);
     if destroy_wait_ms < tenant.destroy_wait_ms {
         return Err(InvalidRequest::BadField("destroy_scheduled_duration", "is below the minimum of the tenant").into());
     }
-    if options.exportable && algorithm.check(Purpose::Unwrap).is_ok() {
+    if options.exportable && algorithm.check_purpose(Purpose::Unwrap).is_ok() {
         return Err(InvalidRequest::BadField("exportable", "cannot be set for a wrapping key").into());
     }
     let default_period_ms = if algorithm == Algorithm::Aes256Gcm { tenant.rotation_period_ms } else { 0 };
-    let rotation =
-        rotation(algorithm == Algorithm::Aes256Gcm, now, options.rotation_period_ms.unwrap_or(default_period_ms))?;
+    let rotation = build_rotation_schedule(
+        algorithm == Algorithm::Aes256Gcm,
+        now,
+        options.rotation_period_ms.unwrap_or(default_period_ms),
+    )?;
     Ok(KeyRecord {
-        id: KeyId(drbg.fresh().spend()),
+        id: KeyId(drbg.fresh().into_bytes()),
         name: name.clone(),
         algorithm,
         state: KeyState::Enabled,
@@ -126,16 +129,20 @@ pub(super) fn new_key(
 
 /// `is_harmless`: rotation cannot break callers, because the key's ciphertexts name their version, as those of AES do,
 /// or because its verifiers learn each version one period ahead.
-fn rotation(is_harmless: bool, since: UnixMs, period_ms: u64) -> Result<Option<Rotation>, InvalidRequest> {
+fn build_rotation_schedule(
+    is_harmless: bool,
+    since: UnixMs,
+    period_ms: u64,
+) -> Result<Option<RotationSchedule>, InvalidRequest> {
     if period_ms > 0 && !is_harmless {
-        let why = "is only for AES_256_GCM keys, and for signing keys after `claviger key prepare` has given them a next version";
-        return Err(InvalidRequest::BadField("rotation_period", why));
+        let message = "is only for AES_256_GCM keys, and for signing keys after `claviger key prepare` has given them a next version";
+        return Err(InvalidRequest::BadField("rotation_period", message));
     }
-    Ok(Rotation::starting(since, period_ms))
+    Ok(RotationSchedule::starting_at(since, period_ms))
 }
 
 /// A time in the past becomes `now`: the rotation is due, but not overdue.
-fn move_rotation(key: &mut KeyRecord, next: Option<UnixMs>, now: UnixMs) -> Result<(), InvalidRequest> {
+fn set_next_rotation(key: &mut KeyRecord, next: Option<UnixMs>, now: UnixMs) -> Result<(), InvalidRequest> {
     if let Some(next) = next {
         let no_period = InvalidRequest::BadField("next_rotation_time", "needs a rotation_period");
         key.policy.rotation.as_mut().ok_or(no_period)?.next = next.max(now);
@@ -146,29 +153,29 @@ fn move_rotation(key: &mut KeyRecord, next: Option<UnixMs>, now: UnixMs) -> Resu
 /// Adds a version, and makes it or the key's next version the primary one. Older versions still decrypt.
 ///
 /// # Errors
-/// `NotFound`, `Disabled`, `TooMany`; `Unmet` if a program would restart a key that was stopped.
+/// `NotFound`, `Disabled`, `TooMany`; `FailedPrecondition` if a program would restart a key that was stopped.
 pub fn rotate_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RotateKey>,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    let (mut key, _) = present(txn_ctx, &permit)?;
-    key.working()?;
-    if key.encrypting().is_err() && !permit.has_role(RoleKind::Administrator) {
-        let why = "the primary version of this key is disabled or destroyed, or waits for that: ask an administrator to rotate or restore it";
-        return Err(InvalidRequest::Unmet(why).into());
+    let (mut key, _) = read_existing_key(txn_ctx, &permit)?;
+    key.require_enabled()?;
+    if key.version_for_encryption().is_err() && !permit.has_role(RoleKind::Administrator) {
+        let message = "the primary version of this key is disabled or destroyed, or waits for that: ask an administrator to rotate or restore it";
+        return Err(InvalidRequest::FailedPrecondition(message).into());
     }
-    let mut draft = Draft::by(txn_ctx, &permit);
-    rotate(txn_ctx, &mut draft, &mut key, txn_ctx.date(), drbg)?;
-    written(draft, txn_ctx, key, metadata, drbg)
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    apply_rotation(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
 /// If the key has an enabled next version, that version becomes the primary one. A key with a next version always gets
 /// a new next version.
-pub(super) fn rotate(
+pub(super) fn apply_rotation(
     txn_ctx: &TxnContext<'_>,
-    draft: &mut Draft<'_, '_>,
+    draft: &mut TxnDraft<'_, '_>,
     key: &mut KeyRecord,
     now: UnixMs,
     drbg: &mut Drbg,
@@ -195,16 +202,16 @@ pub fn prepare_key_version(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    let (mut key, _) = present(txn_ctx, &permit)?;
-    key.algorithm.check(Purpose::Sign).and(key.algorithm.check(Purpose::PublicKey))?;
-    key.working()?;
-    txn_ctx.needs(FeatureLevel::NEXT_VERSIONS)?;
-    let (mut draft, primary) = (Draft::by(txn_ctx, &permit), key.primary);
+    let (mut key, _) = read_existing_key(txn_ctx, &permit)?;
+    key.algorithm.check_purpose(Purpose::Sign).and(key.algorithm.check_purpose(Purpose::PublicKey))?;
+    key.require_enabled()?;
+    txn_ctx.require_feature_level(FeatureLevel::NEXT_VERSIONS)?;
+    let (mut draft, primary) = (TxnDraft::from_permit(txn_ctx, &permit), key.primary);
     if key.next_version().is_none_or(|next| next.state != VersionState::Enabled) {
-        generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.date(), drbg)?;
+        generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
         key.primary = primary;
     }
-    written(draft, txn_ctx, key, metadata, drbg)
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
 /// # Errors
@@ -215,7 +222,7 @@ pub fn enable_key(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    turn_to(KeyState::Enabled, txn_ctx, &permit, metadata, drbg)
+    set_key_state(KeyState::Enabled, txn_ctx, &permit, metadata, drbg)
 }
 
 /// # Errors
@@ -226,7 +233,7 @@ pub fn disable_key(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    turn_to(KeyState::Disabled, txn_ctx, &permit, metadata, drbg)
+    set_key_state(KeyState::Disabled, txn_ctx, &permit, metadata, drbg)
 }
 
 /// # Errors
@@ -238,7 +245,7 @@ pub fn update_key(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    let (mut key, version) = present(txn_ctx, &permit)?;
+    let (mut key, version) = read_existing_key(txn_ctx, &permit)?;
     if req.expected.is_some_and(|expected| expected != version) {
         return Err(InvalidRequest::Stale.into());
     }
@@ -247,14 +254,14 @@ pub fn update_key(
     }
     // The period counts from the last rotation, so that a script that sets it every day does not put rotations off for ever.
     if let Some(period_ms) = req.rotation_period_ms {
-        let since = key.versions.last().map_or(key.created, |newest| newest.created).min(txn_ctx.date());
+        let since = key.versions.last().map_or(key.created, |newest| newest.created).min(txn_ctx.display_time());
         let is_harmless = key.algorithm == Algorithm::Aes256Gcm || key.next_version().is_some();
-        key.policy.rotation = rotation(is_harmless, since, period_ms)?;
+        key.policy.rotation = build_rotation_schedule(is_harmless, since, period_ms)?;
     }
-    move_rotation(&mut key, req.next_rotation, txn_ctx.date())?;
+    set_next_rotation(&mut key, req.next_rotation, txn_ctx.display_time())?;
     if let Some(protected) = req.protected {
         if protected && key.versions.iter().any(|version| version.state.is_scheduled()) {
-            return Err(InvalidRequest::Unmet(
+            return Err(InvalidRequest::FailedPrecondition(
                 "versions of this key are scheduled for destruction: restore them first",
             )
             .into());
@@ -262,7 +269,7 @@ pub fn update_key(
         key.policy.protected = protected;
     }
     if let Some(labels) = req.labels {
-        bounded(&labels)?;
+        check_label_count(&labels)?;
         key.labels = labels;
     }
     if let Some(lowest) = req.min_decrypt {
@@ -270,16 +277,19 @@ pub fn update_key(
             return Err(InvalidRequest::BadVersion.into());
         }
         if lowest < key.min_decrypt && !permit.has_role(RoleKind::Administrator) {
-            return Err(InvalidRequest::Unmet("only an administrator can let retired versions decrypt again").into());
+            return Err(InvalidRequest::FailedPrecondition(
+                "only an administrator can let retired versions decrypt again",
+            )
+            .into());
         }
         key.min_decrypt = lowest;
     }
-    written(Draft::by(txn_ctx, &permit), txn_ctx, key, metadata, drbg)
+    write_key_and_finish(TxnDraft::from_permit(txn_ctx, &permit), txn_ctx, key, metadata, drbg)
 }
 
 /// The key with the version of its record.
 pub fn read_key(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<Option<(KeyRecord, Version)>, InternalError> {
-    match txn_ctx.sealed_records().read::<KeyRecord>(txn_ctx.view, &txn_ctx.keyring.key_record(name))? {
+    match txn_ctx.sealed_records().read::<KeyRecord>(txn_ctx.view, &txn_ctx.keyring.key_record_key(name))? {
         Some((key, _)) if key.name != *name => Err(MISPLACED),
         found => Ok(found),
     }
@@ -305,25 +315,25 @@ pub fn list_keys(
     after: Option<[u8; 32]>,
     limit: usize,
 ) -> Result<KeyList, Error> {
-    let tenant = Collection { table: Table::Key, tenant: txn_ctx.keyring.tenant_tag(permit.on()) };
-    let place = |tag| RecordKey { table: tenant.table, tenant: tenant.tenant, tag };
+    let tenant = Collection { table: Table::Key, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
+    let record_key_for = |tag| RecordKey { table: tenant.table, tenant: tenant.tenant, tag };
     // Keys are never deleted, so the record at `after` must exist.
-    if after.is_some_and(|tag| txn_ctx.view.record(&place(tag)).is_none()) {
+    if after.is_some_and(|tag| txn_ctx.view.record(&record_key_for(tag)).is_none()) {
         return Err(InvalidRequest::BadRequest("the page token of a page before, of the same tenant").into());
     }
-    let found = txn_ctx.view.members(&tenant, after, limit);
+    let found = txn_ctx.view.scan_collection(&tenant, after, limit);
     let (mut keys, mut bytes) = (Vec::with_capacity(found.len()), 0);
-    for (n, (place, record)) in found.iter().enumerate() {
-        let key: KeyRecord = txn_ctx.sealed_records().value(place, record)?;
-        if txn_ctx.keyring.key_record(&key.name) != *place {
+    for (n, (record_key, record)) in found.iter().enumerate() {
+        let key: KeyRecord = txn_ctx.sealed_records().decode(record_key, record)?;
+        if txn_ctx.keyring.key_record_key(&key.name) != *record_key {
             return Err(MISPLACED.into());
         }
-        if permit.sees(&key.name) {
+        if permit.can_see_key(&key.name) {
             keys.push((key, record.version));
             bytes += record.value.len();
         }
-        if n + 1 == limit || bytes >= PAGE_BYTES_MAX {
-            return Ok(KeyList { keys, next: Some(place.tag) });
+        if n + 1 == limit || bytes >= LIST_PAGE_BYTES_MAX {
+            return Ok(KeyList { keys, next: Some(record_key.tag) });
         }
     }
     Ok(KeyList { keys, next: None })
@@ -332,7 +342,9 @@ pub fn list_keys(
 /// The material of one version, whatever the key's state: call [`KeyRecord::encrypting`] or [`KeyRecord::decrypting`]
 /// first.
 pub fn read_material(txn_ctx: &TxnContext<'_>, key: &KeyRecord, number: u32) -> Result<Material, InternalError> {
-    open_material(txn_ctx.sealed_records(), txn_ctx.wrapping_keys, key, number, |place| txn_ctx.view.record(place))
+    open_material(txn_ctx.sealed_records(), txn_ctx.wrapping_keys, key, number, |record_key| {
+        txn_ctx.view.record(record_key)
+    })
 }
 
 /// As [`read_material`], for records that are not in a view.
@@ -344,66 +356,71 @@ pub(crate) fn open_material(
     record: impl FnOnce(&RecordKey) -> Option<Record>,
 ) -> Result<Material, InternalError> {
     let version = key.version(number).ok_or(InternalError("material was asked of a version that the key has not"))?;
-    let place = sealed_records.keyring.material_record(&key.id, version.number, &version.material);
-    let record = record(&place).ok_or(InternalError("the material of a key's version is missing"))?;
-    let sealed = sealed_records.open(&place, &record)?;
+    let record_key = sealed_records.keyring.material_record_key(&key.id, version.number, &version.material);
+    let record = record(&record_key).ok_or(InternalError("the material of a key's version is missing"))?;
+    let sealed = sealed_records.open(&record_key, &record)?;
     let context = material_context(sealed_records.keyring, key, version);
     wrapping_keys
         .open_material(&context, sealed.expose())
         .ok_or(InternalError("the material of a key's version does not open"))
 }
 
-pub(super) const VERSIONS: &str =
+pub(super) const VERSION_LIMIT_MESSAGE: &str =
     "versions of this key: 4,096 at most; destroy old ones, or make another key and re-encrypt with it";
 
 const MISPLACED: InternalError = InternalError("a key record stands in another's place");
 
-fn turn_to<A: Action<On = KeyName>>(
+fn set_key_state<A: Action<On = KeyName>>(
     state: KeyState,
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    let (mut key, _) = present(txn_ctx, permit)?;
+    let (mut key, _) = read_existing_key(txn_ctx, permit)?;
     key.state = state;
-    written(Draft::by(txn_ctx, permit), txn_ctx, key, metadata, drbg)
+    write_key_and_finish(TxnDraft::from_permit(txn_ctx, permit), txn_ctx, key, metadata, drbg)
 }
 
-pub(super) fn present<A: Action<On = KeyName>>(
+pub(super) fn read_existing_key<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
 ) -> Result<(KeyRecord, Version), Error> {
     Ok(read_key(txn_ctx, permit.key())?.ok_or(InvalidRequest::NotFound)?)
 }
 
-fn bounded(labels: &Labels) -> Result<(), InvalidRequest> {
+fn check_label_count(labels: &Labels) -> Result<(), InvalidRequest> {
     if labels.len() > LABELS_MAX { Err(InvalidRequest::TooManyInRequest("labels")) } else { Ok(()) }
 }
 
 /// Generates a new primary version, and begins a new rotation period at `now`.
 pub(super) fn generate_version(
     txn_ctx: &TxnContext<'_>,
-    draft: &mut Draft<'_, '_>,
+    draft: &mut TxnDraft<'_, '_>,
     key: &mut KeyRecord,
     now: UnixMs,
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
     let reused = key.versions.len() > 2 && mutation!(VersionReused);
-    let version = KeyVersion::new(next_number(key)? - u32::from(reused), MaterialId(drbg.fresh().spend()), now);
+    let version =
+        KeyVersion::new(next_version_number(key)? - u32::from(reused), MaterialId(drbg.fresh().into_bytes()), now);
     let generated = private::generate(key.algorithm, drbg);
     let secret = generated.as_ref().or(txn_ctx.rsa_key).ok_or(NEEDS_RSA_KEY)?;
     add_version(txn_ctx, draft, key, version, secret, drbg)
 }
 
-pub(super) fn next_number(key: &KeyRecord) -> Result<u32, InvalidRequest> {
-    key.versions.last().map_or(0, |last| last.number).checked_add(1).ok_or(InvalidRequest::TooMany(VERSIONS))
+pub(super) fn next_version_number(key: &KeyRecord) -> Result<u32, InvalidRequest> {
+    key.versions
+        .last()
+        .map_or(0, |last| last.number)
+        .checked_add(1)
+        .ok_or(InvalidRequest::TooMany(VERSION_LIMIT_MESSAGE))
 }
 
 /// Stores a version with its material. The highest version is the primary one. A full key forgets its oldest destroyed version.
 pub(super) fn add_version(
     txn_ctx: &TxnContext<'_>,
-    draft: &mut Draft<'_, '_>,
+    draft: &mut TxnDraft<'_, '_>,
     key: &mut KeyRecord,
     version: KeyVersion,
     secret: &SecretBytes,
@@ -411,19 +428,22 @@ pub(super) fn add_version(
 ) -> Result<(), Error> {
     if key.versions.len() >= VERSIONS_MAX {
         // The primary version of a signing key may stay the primary one, and must then be in the record.
-        let kept_from = if key.algorithm.check(Purpose::Sign).is_ok() { key.primary } else { u32::MAX };
+        let kept_from = if key.algorithm.check_purpose(Purpose::Sign).is_ok() { key.primary } else { u32::MAX };
         let destroyed =
             key.versions.iter().position(|old| old.state.is_destroyed() && old.number < version.number.min(kept_from));
-        key.versions.remove(destroyed.ok_or(InvalidRequest::TooMany(VERSIONS))?);
+        key.versions.remove(destroyed.ok_or(InvalidRequest::TooMany(VERSION_LIMIT_MESSAGE))?);
     }
-    let material =
-        Material::new(material_context(txn_ctx.keyring, key, &version), SecretBytes::take(secret.expose().to_vec()));
+    let material = Material::new(
+        material_context(txn_ctx.keyring, key, &version),
+        SecretBytes::from_vec(secret.expose().to_vec()),
+    );
     let sealed = txn_ctx.wrapping_keys.seal_material(&material, drbg.fresh());
-    draft.rely(&txn_ctx.keyring.buckets_record());
-    draft.put_sealed(txn_ctx.keyring.material_record(&key.id, version.number, &version.material), &sealed, drbg);
+    draft.require_unchanged(&txn_ctx.keyring.buckets_record_key());
+    draft.put_sealed(txn_ctx.keyring.material_record_key(&key.id, version.number, &version.material), &sealed, drbg);
     if key.versions.last().is_none_or(|newest| version.number >= newest.number) {
         key.primary = version.number;
-        key.policy.rotation = key.policy.rotation.and_then(|old| Rotation::starting(version.created, old.period_ms));
+        key.policy.rotation =
+            key.policy.rotation.and_then(|old| RotationSchedule::starting_at(version.created, old.period_ms));
     }
     key.versions.insert(key.versions.partition_point(|old| old.number <= version.number), version);
     Ok(())
@@ -436,40 +456,40 @@ fn material_context(keyring: &Keyring, key: &KeyRecord, version: &KeyVersion) ->
         version: version.number,
         material: version.material,
         algorithm: key.algorithm,
-        usage: Usage::of(key.algorithm),
+        usage: UsageMask::for_algorithm(key.algorithm),
         exportable: key.policy.exportable,
         origin: version.origin,
     }
 }
 
 /// Writes the changed key, and finishes the transaction.
-pub(super) fn written(
-    mut draft: Draft<'_, '_>,
+pub(super) fn write_key_and_finish(
+    mut draft: TxnDraft<'_, '_>,
     txn_ctx: &TxnContext<'_>,
     mut key: KeyRecord,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    if !key.is_of_first_level() {
-        txn_ctx.needs(FeatureLevel::KEY_LIFECYCLE)?;
+    if !key.is_readable_at_first_feature_level() {
+        txn_ctx.require_feature_level(FeatureLevel::KEY_LIFECYCLE)?;
     }
-    key.updated = txn_ctx.date();
+    key.updated = txn_ctx.display_time();
     let bytes = key.to_bytes();
-    draft.put_sealed(txn_ctx.keyring.key_record(&key.name), &bytes, drbg);
+    draft.put_sealed(txn_ctx.keyring.key_record_key(&key.name), &bytes, drbg);
     Ok(draft.finish(metadata, &bytes, key, drbg))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::test_cluster::{ADMIN, TestCluster, name};
+    use super::super::test_cluster::{ADMIN, TestCluster, acme_key_name};
     use super::*;
 
     /// A key with the longest possible record, apart from labels.
-    fn longest(key: &str) -> KeyRecord {
+    fn key_with_most_versions(key: &str) -> KeyRecord {
         let version = |n: usize| KeyVersion::new(n as u32, MaterialId([0; 8]), UnixMs(1));
         KeyRecord {
             id: KeyId([0; 16]),
-            name: name(key),
+            name: acme_key_name(key),
             algorithm: Algorithm::Aes256Gcm,
             state: KeyState::Enabled,
             primary: VERSIONS_MAX as u32,
@@ -483,13 +503,13 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_long_keys_ends_before_an_answer_is_too_long() {
-        let mut cluster = TestCluster::founded();
-        let keys: Vec<_> = (0..20).map(|n| longest(&format!("k{n}"))).collect();
+    fn list_keys_limits_page_size_in_bytes() {
+        let mut cluster = TestCluster::new();
+        let keys: Vec<_> = (0..20).map(|n| key_with_most_versions(&format!("k{n}"))).collect();
         for key in &keys {
-            cluster.plant(cluster.keyring.key_record(&key.name), &key.to_bytes());
+            cluster.put_sealed(cluster.keyring.key_record_key(&key.name), &key.to_bytes());
         }
-        let permit = cluster.judged::<ListKeys>(ADMIN, "acme".parse().unwrap()).unwrap();
+        let permit = cluster.try_permit_for::<ListKeys>(ADMIN, "acme".parse().unwrap()).unwrap();
         let (mut seen, mut after) = (Vec::new(), None);
         loop {
             let page = list_keys(&cluster.txn_ctx(), &permit, after, 256).unwrap();
@@ -507,14 +527,14 @@ mod tests {
     }
 
     #[test]
-    fn refuses_the_end_of_a_page_of_another_tenant() {
-        let mut cluster = TestCluster::founded();
-        let key = longest("k");
-        let place = cluster.keyring.key_record(&key.name);
-        cluster.plant(place, &key.to_bytes());
+    fn refuses_page_token_of_another_tenant() {
+        let mut cluster = TestCluster::new();
+        let key = key_with_most_versions("k");
+        let record_key = cluster.keyring.key_record_key(&key.name);
+        cluster.put_sealed(record_key, &key.to_bytes());
         let list = |tenant: &str| {
-            let permit = cluster.judged::<ListKeys>(ADMIN, tenant.parse().unwrap()).unwrap();
-            list_keys(&cluster.txn_ctx(), &permit, Some(place.tag), 256).map(|page| page.keys.len())
+            let permit = cluster.try_permit_for::<ListKeys>(ADMIN, tenant.parse().unwrap()).unwrap();
+            list_keys(&cluster.txn_ctx(), &permit, Some(record_key.tag), 256).map(|page| page.keys.len())
         };
         assert_eq!(list("acme"), Ok(0));
         assert!(matches!(list("other"), Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))));

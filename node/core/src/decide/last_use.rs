@@ -1,7 +1,7 @@
 //! Stores the days on which keys were used.
 
 use super::TxnContext;
-use super::draft::unasked;
+use super::draft::background_txn;
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::InternalError;
@@ -14,23 +14,27 @@ use std::collections::BTreeMap;
 pub type KeyUses = BTreeMap<(KeyName, u32), u32>;
 
 pub fn read_last_use(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<LastUse, InternalError> {
-    let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.last_use_record(name))?;
+    let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.last_use_record_key(name))?;
     Ok(found.map(|(last_use, _)| last_use).unwrap_or_default())
 }
 
 /// None if the records already contain all of these uses.
-pub fn note_uses(txn_ctx: &TxnContext<'_>, uses: &KeyUses, drbg: &mut Drbg) -> Result<Option<Txn>, InternalError> {
+pub fn record_key_uses(
+    txn_ctx: &TxnContext<'_>,
+    uses: &KeyUses,
+    drbg: &mut Drbg,
+) -> Result<Option<Txn>, InternalError> {
     let mut changed = BTreeMap::new();
     for ((name, version), day) in uses {
         let mut last_use = changed.get(name).cloned().map_or_else(|| read_last_use(txn_ctx, name), Ok)?;
-        if last_use.note(*version, *day) {
+        if last_use.record_use(*version, *day) {
             changed.insert(name, last_use);
         }
     }
     let put = |(name, last_use): (&KeyName, LastUse)| {
-        let place = txn_ctx.keyring.last_use_record(name);
-        txn_ctx.sealed_records().put(place, txn_ctx.view.version(&place), &last_use.to_bytes(), drbg)
+        let record_key = txn_ctx.keyring.last_use_record_key(name);
+        txn_ctx.sealed_records().seal_put(record_key, txn_ctx.view.version(&record_key), &last_use.to_bytes(), drbg)
     };
     let puts: Vec<_> = changed.into_iter().map(put).collect();
-    Ok((!puts.is_empty()).then(|| unasked(txn_ctx, Vec::new(), puts, Vec::new(), drbg)))
+    Ok((!puts.is_empty()).then(|| background_txn(txn_ctx, Vec::new(), puts, Vec::new(), drbg)))
 }

@@ -22,59 +22,64 @@ pub(crate) mod roles;
 mod security_keys;
 mod tenants;
 
+pub use crate::custody::decide::barrier_terms::{
+    ResealStep, delete_older_terms, reseal_next_records, rotate_barrier, rotate_barrier_if_due,
+};
 pub use crate::custody::decide::init::{
-    ClusterInit, ClusterInitTxn, Dealt, SPARES_MIN, check_people, enough_spares, init_cluster,
+    ClusterInit, ClusterInitTxn, DealtShare, SPARES_MIN, check_spare_shares, init_cluster,
+    validate_administrators_and_grants,
 };
 pub use crate::custody::decide::reshare::{
-    AgreeRequest, ReshareRequest, Reshared, UnprovenSharesRequest, agree_to_resharing, begin_resharing, dealt,
-    finish_resharing, finish_unproven, may_finish_unproven, underway,
+    AgreeRequest, BegunResharing, ReshareRequest, UnprovenSharesRequest, agree_to_resharing, begin_resharing,
+    check_can_finish_unproven, finish_resharing, finish_resharing_unproven, pending_or_agreed_resharing,
+    pending_resharing,
 };
-pub use crate::custody::decide::root_key::{Next, rotate_root, slots};
-pub use crate::custody::decide::seal::{newest_header, seal_all};
+pub use crate::custody::decide::root_key::{NextRootKey, read_slots, rotate_root};
+pub use crate::custody::decide::seal::{newest_config, seal_all};
 pub use crate::custody::decide::slots::{
-    add_slot, arm_slots, armed_slots, free_slot, has_two_hsms, has_unarmed_slots, remove_slot, require_slots,
-    slot_of_hsm, slots_beside_custodians, takes_both,
-};
-pub use crate::custody::decide::terms::{
-    Followed, follow_newest_term, forget_older_terms, rotate_barrier, rotate_barrier_in_time,
+    add_slot, arm_slots, armed_slots, find_hsm_slot, has_two_hsms, has_unarmed_slots, hsm_half_slots, next_slot_number,
+    remove_slot, requires_custodians_and_hsm, set_slot_requirement,
 };
 pub use crate::custody::decide::verify_share::{
-    ProveShareRequest, Shares, note_opening, prove_share, shares, transcripts,
+    ProveShareRequest, ShareStatus, prove_share, read_share_status, read_transcripts, store_transcript,
 };
 pub use approvals::{
-    APPROVAL_MS, ApproveRequestRequest, PendingApprovals, Requested, Verdict, approve_request, approved,
-    expire_approvals, nothing, petitions, set_approval_policy, withdraw_request,
+    APPROVAL_MS, ApprovalListPage, ApprovalVerdict, ApproveRequestRequest, ChangeRequest, approve_request,
+    check_approvals, empty_decision, expire_approvals, list_approvals, set_approval_policy, withdraw_request,
 };
-pub use audit::{CLOSED_MAX, audit_head, stored_audit_records};
+pub use audit::{CLOSED_MAX, store_audit_head, stored_audit_records};
 pub use feature_level::raise_feature_level;
-pub use key_schedule::{VoterClocks, destroy_due, keys_after, reschedule, rotate_due};
+pub use key_schedule::{VoterClocks, destroy_version_if_due, reschedule_rotation, rotate_key_if_due, scan_keys};
 pub use key_transfer::{ImportKeyRequest, VersionId, export_key_version, import_key};
-pub use key_versions::{VersionChange, change_versions};
+pub use key_versions::{VersionChange, change_version_states};
 pub(crate) use keys::open_material;
 pub use keys::{
     CreateKeyRequest, KeyList, KeyOptions, NEEDS_RSA_KEY, UpdateKeyRequest, create_key, disable_key, enable_key,
     list_keys, prepare_key_version, read_key, read_material, rotate_key, update_key,
 };
-pub use last_use::{KeyUses, note_uses, read_last_use};
+pub use last_use::{KeyUses, read_last_use, record_key_uses};
 pub use members::{
-    JoinTicketRequest, Joining, MemberRoleRequest, TicketGiven, create_join_ticket, join, left_alone, retire_member,
-    roster, set_member_role, succeed,
+    IssuedTicket, JoinDecision, JoinTicketRequest, MemberRoleRequest, begin_generation, create_join_ticket,
+    member_list_after_recovery, read_member_list, redeem_join_ticket, retire_member, set_member_role,
 };
-pub use names::{Named, names};
+pub use names::{AuditableName, list_auditable_names};
 pub use objects::{
     NewObject, ObjectList, ObjectQuery, activate_object, create_object, destroy_object, list_objects, open_object,
     read_object, register_object, revoke_object, update_object,
 };
-pub use requests::{REQUEST_KEPT_MS, Replayed, RequestRecord, delete_requests, expired_requests, replay};
+pub use requests::{
+    REQUEST_KEPT_MS, RequestRecord, StoredOutcome, delete_requests, find_expired_requests, find_stored_outcome,
+};
 pub use restorable_objects::{
-    RestorableObjectList, delete_object_due, list_restorable_objects, restorable_objects_after, restore_object,
+    RestorableObjectList, delete_object_material_if_due, list_restorable_objects, restore_object,
+    scan_restorable_objects,
 };
 pub use roles::{
-    DENIED_MAX, Role, RoleCursor, RoleList, allow_certificate, delete_role, deny_certificate, list_denied, list_roles,
-    read_role, set_role,
+    CallerRoles, DENIED_MAX, RoleCursor, RoleList, allow_certificate, delete_role, deny_certificate, list_denied,
+    list_roles, read_role, set_role,
 };
 pub use security_keys::{
-    add_security_key, remove_security_key, replace_security_keys, security_keys, set_security_key_policy,
+    add_security_key, read_security_keys, remove_security_key, replace_security_keys, set_security_key_policy,
 };
 pub use tenants::{UpdateTenantRequest, list_tenants, read_tenant, set_object_quota, tenant_exists, update_tenant};
 
@@ -84,7 +89,7 @@ use crate::feature_level::FeatureLevel;
 use crate::keyring::Keyring;
 use crate::material::WrappingKeys;
 use crate::name::{Digest, Lineage, RequestId};
-use crate::record::{Version, View};
+use crate::record::{RecordView, Version};
 use crate::sealed_records::SealedRecords;
 use crate::secret::SecretBytes;
 use crate::time::UnixMs;
@@ -94,7 +99,7 @@ use std::sync::Arc;
 /// Input of every decision: the records at one revision, and the keys of an unsealed node.
 #[derive(Clone, Copy)]
 pub struct TxnContext<'a> {
-    pub view: &'a dyn View,
+    pub view: &'a dyn RecordView,
     pub keyring: &'a Keyring,
     /// Version of the record that `keyring` was read from. The record may have changed since.
     pub keyring_version: Version,
@@ -117,7 +122,7 @@ pub const AHEAD_MS_MAX: u64 = 120_000;
 
 /// A page of a list ends once its records have this many bytes. With names written out, it can take twice as much; a
 /// gRPC message holds 4 MiB.
-const PAGE_BYTES_MAX: usize = 1 << 20;
+const LIST_PAGE_BYTES_MAX: usize = 1 << 20;
 
 impl<'a> TxnContext<'a> {
     pub fn sealed_records(&self) -> SealedRecords<'a> {
@@ -125,26 +130,26 @@ impl<'a> TxnContext<'a> {
     }
 
     /// Refuses new keys while the cluster might not open again: all custodians must have verified their shares.
-    fn accepts_keys(&self) -> Result<(), Error> {
+    fn check_accepts_new_keys(&self) -> Result<(), Error> {
         crate::custody::decide::verify_share::check_shares_verified(self.view)
     }
 
     /// Refuses unless all members read the formats of that level. A level never falls, so this needs no precondition.
-    pub fn needs(&self, level: FeatureLevel) -> Result<(), InvalidRequest> {
-        let has = level == FeatureLevel::FIRST || FeatureLevel::of(self.view) >= level;
+    pub fn require_feature_level(&self, level: FeatureLevel) -> Result<(), InvalidRequest> {
+        let has = level == FeatureLevel::FIRST || FeatureLevel::from_view(self.view) >= level;
         if has { Ok(()) } else { Err(InvalidRequest::NeedsUpgrade) }
     }
 
     /// The date to show for a decision made now.
-    pub fn date(&self) -> UnixMs {
+    pub fn display_time(&self) -> UnixMs {
         let has_run_ahead = self.clock_confirmed && self.now.since_ms(self.clock) > AHEAD_MS_MAX;
-        if has_run_ahead { self.clock } else { date(self.now, self.clock) }
+        if has_run_ahead { self.clock } else { clamp_display_time(self.now, self.clock) }
     }
 }
 
 /// The date to show to people: the node's own `clock`, limited to [`AHEAD_MS_MAX`] after cluster time `now`. Cluster
 /// time moves only once a minute; a node's clock may be wrong.
-pub fn date(now: UnixMs, clock: UnixMs) -> UnixMs {
+pub fn clamp_display_time(now: UnixMs, clock: UnixMs) -> UnixMs {
     clock.clamp(now, now.plus_ms(AHEAD_MS_MAX))
 }
 
@@ -170,7 +175,7 @@ impl IdempotencyKey {
 pub struct TxnMetadata {
     pub request: Option<IdempotencyKey>,
     /// The audit record, without its outcome, in canonical bytes.
-    pub page: Option<Vec<u8>>,
+    pub audit_record: Option<Vec<u8>>,
 }
 
 /// A transaction to propose, and the answer for the caller if it is accepted.

@@ -1,9 +1,9 @@
 //! Operations on managed objects. Each has a record, a record of its material, and one for each of its names. The record of a destroyed
 //! object moves out of its tenant's collection: searches no longer pass over it, and the audit log can still name it.
 
-use super::draft::Draft;
-use super::tenants::count_object;
-use super::{Decision, PAGE_BYTES_MAX, TxnContext, TxnMetadata};
+use super::draft::TxnDraft;
+use super::tenants::adjust_object_count;
+use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
@@ -31,7 +31,7 @@ pub struct NewObject {
     pub active: bool,
 }
 
-type Decided = Result<Decision<ObjectRecord>, Error>;
+type ObjectDecision = Result<Decision<ObjectRecord>, Error>;
 
 /// Generates a symmetric key.
 pub fn create_object(
@@ -39,9 +39,9 @@ pub fn create_object(
     permit: Permit<CreateObject>,
     id: ObjectId,
     new: &NewObject,
-    stamp: TxnMetadata,
+    txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Decided {
+) -> ObjectDecision {
     let bits = new.spec.length_bits as usize;
     let fits = match (new.spec.kind, new.spec.algorithm) {
         // 512 bits: two keys for XTS.
@@ -55,8 +55,9 @@ pub fn create_object(
     if !fits {
         return Err(InvalidRequest::BadField("length_bits", "does not suit the algorithm: try 256").into());
     }
-    let material = SecretBytes::take(Secret::<GENERATED_BYTES_MAX>::of(drbg.fresh()).expose()[..bits / 8].to_vec());
-    store(txn_ctx, &permit, id, new, &material, stamp, drbg)
+    let material =
+        SecretBytes::from_vec(Secret::<GENERATED_BYTES_MAX>::from_fresh(drbg.fresh()).expose()[..bits / 8].to_vec());
+    store_new_object(txn_ctx, &permit, id, new, &material, txn_metadata, drbg)
 }
 
 pub fn register_object(
@@ -65,29 +66,29 @@ pub fn register_object(
     id: ObjectId,
     new: &NewObject,
     material: &SecretBytes,
-    stamp: TxnMetadata,
+    txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Decided {
-    store(txn_ctx, &permit, id, new, material, stamp, drbg)
+) -> ObjectDecision {
+    store_new_object(txn_ctx, &permit, id, new, material, txn_metadata, drbg)
 }
 
-fn store<A: Action<On = Segment>>(
+fn store_new_object<A: Action<On = Segment>>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
     id: ObjectId,
     new: &NewObject,
     material: &SecretBytes,
-    stamp: TxnMetadata,
+    txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Decided {
+) -> ObjectDecision {
     if !(1..=MATERIAL_BYTES_MAX).contains(&material.size_bytes()) {
         return Err(InvalidRequest::BadField("material", "must have 1 byte to 32 KiB").into());
     }
     if new.spec.frame.len() > FRAME_BYTES_MAX {
         return Err(InvalidRequest::FieldTooLong("the object without its material", FRAME_BYTES_MAX).into());
     }
-    txn_ctx.accepts_keys()?;
-    let (path, now) = (ObjectPath { tenant: permit.on().clone(), id }, txn_ctx.date());
+    txn_ctx.check_accepts_new_keys()?;
+    let (path, now) = (ObjectPath { tenant: permit.scope().clone(), id }, txn_ctx.display_time());
     if read_object(txn_ctx, &path)?.is_some() {
         return Err(InternalError("a random object id was drawn twice").into());
     }
@@ -100,68 +101,69 @@ fn store<A: Action<On = Segment>>(
         updated: now,
         history,
     };
-    let mut draft = Draft::by(txn_ctx, permit);
-    let tenant = count_object(txn_ctx, &mut draft, permit.on(), 1, drbg)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, permit);
+    let tenant = adjust_object_count(txn_ctx, &mut draft, permit.scope(), 1, drbg)?;
     if (1..=tenant.objects).contains(&tenant.objects_max) {
         return Err(InvalidRequest::TooMany("objects in this tenant: destroy some, or have its quota raised").into());
     }
     set_metadata(txn_ctx, &mut draft, &mut object, new.metadata.clone(), drbg)?;
-    draft.rely(&txn_ctx.keyring.buckets_record());
+    draft.require_unchanged(&txn_ctx.keyring.buckets_record_key());
     let sealed = txn_ctx.wrapping_keys.seal_object(&object, material, drbg.fresh());
-    draft.put_sealed(txn_ctx.keyring.object_material_record(&object.path), &sealed, drbg);
-    written(txn_ctx, draft, object, stamp, drbg)
+    draft.put_sealed(txn_ctx.keyring.object_material_record_key(&object.path), &sealed, drbg);
+    write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
 pub fn update_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<UpdateObject>,
     edit: impl FnOnce(&mut ObjectMetadata) -> Result<(), InvalidRequest>,
-    stamp: TxnMetadata,
+    txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Decided {
-    let (mut draft, mut object) = (Draft::by(txn_ctx, &permit), present(txn_ctx, permit.on())?);
+) -> ObjectDecision {
+    let (mut draft, mut object) =
+        (TxnDraft::from_permit(txn_ctx, &permit), read_existing_object(txn_ctx, permit.scope())?);
     let mut metadata = object.metadata.clone();
     edit(&mut metadata)?;
     set_metadata(txn_ctx, &mut draft, &mut object, metadata, drbg)?;
-    written(txn_ctx, draft, object, stamp, drbg)
+    write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
 pub fn activate_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ActivateObject>,
-    stamp: TxnMetadata,
+    txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Decided {
-    advance(txn_ctx, &permit, ObjectState::Active, stamp, drbg)
+) -> ObjectDecision {
+    advance_object_state(txn_ctx, &permit, ObjectState::Active, txn_metadata, drbg)
 }
 
 pub fn revoke_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RevokeObject>,
     compromised: bool,
-    stamp: TxnMetadata,
+    txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Decided {
+) -> ObjectDecision {
     let state = if compromised { ObjectState::Compromised } else { ObjectState::Deactivated };
-    advance(txn_ctx, &permit, state, stamp, drbg)
+    advance_object_state(txn_ctx, &permit, state, txn_metadata, drbg)
 }
 
 /// The same state again is no error: KMIP has no request ids, so a client repeats a call whose answer was lost.
-fn advance<A: Action<On = ObjectPath>>(
+fn advance_object_state<A: Action<On = ObjectPath>>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
     state: ObjectState,
-    stamp: TxnMetadata,
+    txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Decided {
-    let mut object = present(txn_ctx, permit.on())?;
+) -> ObjectDecision {
+    let mut object = read_existing_object(txn_ctx, permit.scope())?;
     if object.state() > state {
-        return Err(InvalidRequest::Unmet("the object is revoked, and that cannot be undone").into());
+        return Err(InvalidRequest::FailedPrecondition("the object is revoked, and that cannot be undone").into());
     }
     if object.state() < state {
-        object.history.push((state, txn_ctx.date()));
+        object.history.push((state, txn_ctx.display_time()));
     }
-    written(txn_ctx, Draft::by(txn_ctx, permit), object, stamp, drbg)
+    write_object_and_finish(txn_ctx, TxnDraft::from_permit(txn_ctx, permit), object, txn_metadata, drbg)
 }
 
 /// Destroys the object for its clients at once, as KMIP requires, and frees its names. The material is kept for the
@@ -170,83 +172,94 @@ pub fn destroy_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<DestroyObject>,
     from: UnixMs,
-    stamp: TxnMetadata,
+    txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Decided {
-    let (mut draft, mut object) = (Draft::by(txn_ctx, &permit), present(txn_ctx, permit.on())?);
+) -> ObjectDecision {
+    let (mut draft, mut object) =
+        (TxnDraft::from_permit(txn_ctx, &permit), read_existing_object(txn_ctx, permit.scope())?);
     if object.state() == ObjectState::Active {
-        return Err(InvalidRequest::Unmet("the object is active: revoke it first").into());
+        return Err(InvalidRequest::FailedPrecondition("the object is active: revoke it first").into());
     }
     for name in &object.metadata.names {
-        draft.delete(txn_ctx.keyring.object_name_record(&object.path.tenant, name));
+        draft.delete(txn_ctx.keyring.object_name_record_key(&object.path.tenant, name));
     }
-    draft.delete(txn_ctx.keyring.object_record(&object.path));
-    let tenant = count_object(txn_ctx, &mut draft, &object.path.tenant, -1, drbg)?;
-    if txn_ctx.needs(FeatureLevel::RESTORABLE_OBJECTS).is_ok() {
+    draft.delete(txn_ctx.keyring.object_record_key(&object.path));
+    let tenant = adjust_object_count(txn_ctx, &mut draft, &object.path.tenant, -1, drbg)?;
+    if txn_ctx.require_feature_level(FeatureLevel::RESTORABLE_OBJECTS).is_ok() {
         let wait_ms = if tenant.destroy_wait_ms > 0 { tenant.destroy_wait_ms } else { DESTROY_WAIT_MS };
         let restorable = RestorableObject { object: object.clone(), until: from.plus_ms(wait_ms) };
-        draft.put_sealed(txn_ctx.keyring.restorable_object_record(&object.path), &restorable.to_bytes(), drbg);
+        draft.put_sealed(txn_ctx.keyring.restorable_object_record_key(&object.path), &restorable.to_bytes(), drbg);
     } else {
         delete_material(txn_ctx, &mut draft, &object.path, drbg);
     }
     object.metadata.attributes.clear();
     object.spec.frame.clear();
-    object.history.push((ObjectState::Destroyed, txn_ctx.date()));
-    written(txn_ctx, draft, object, stamp, drbg)
+    object.history.push((ObjectState::Destroyed, txn_ctx.display_time()));
+    write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
-pub(super) fn delete_material(txn_ctx: &TxnContext<'_>, draft: &mut Draft<'_, '_>, path: &ObjectPath, drbg: &mut Drbg) {
-    draft.delete(txn_ctx.keyring.object_material_record(path));
+pub(super) fn delete_material(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    path: &ObjectPath,
+    drbg: &mut Drbg,
+) {
+    draft.delete(txn_ctx.keyring.object_material_record_key(path));
     draft.put_sealed(RecordKey::last_destruction(), &[], drbg);
 }
 
 pub(super) fn set_metadata(
     txn_ctx: &TxnContext<'_>,
-    draft: &mut Draft<'_, '_>,
+    draft: &mut TxnDraft<'_, '_>,
     object: &mut ObjectRecord,
     new: ObjectMetadata,
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
-    new.check()?;
-    let place = |name: &String| txn_ctx.keyring.object_name_record(&object.path.tenant, name);
-    for added in new.names.iter().filter(|name| !object.metadata.names.contains(name)).map(place) {
+    new.validate()?;
+    let name_record_key = |name: &String| txn_ctx.keyring.object_name_record_key(&object.path.tenant, name);
+    for added in new.names.iter().filter(|name| !object.metadata.names.contains(name)).map(name_record_key) {
         if txn_ctx.view.record(&added).is_some() {
             return Err(InvalidRequest::AlreadyExists.into());
         }
         draft.put_sealed(added, &object.path.id.0, drbg);
     }
-    object.metadata.names.iter().filter(|name| !new.names.contains(name)).for_each(|name| draft.delete(place(name)));
+    object
+        .metadata
+        .names
+        .iter()
+        .filter(|name| !new.names.contains(name))
+        .for_each(|name| draft.delete(name_record_key(name)));
     object.metadata = new;
     Ok(())
 }
 
-pub(super) fn written(
+pub(super) fn write_object_and_finish(
     txn_ctx: &TxnContext<'_>,
-    mut draft: Draft<'_, '_>,
+    mut draft: TxnDraft<'_, '_>,
     mut object: ObjectRecord,
-    stamp: TxnMetadata,
+    txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Decided {
-    object.updated = txn_ctx.date();
-    let place = match object.state() {
-        ObjectState::Destroyed => txn_ctx.keyring.destroyed_object_record(&object.path),
-        _ => txn_ctx.keyring.object_record(&object.path),
+) -> ObjectDecision {
+    object.updated = txn_ctx.display_time();
+    let record_key = match object.state() {
+        ObjectState::Destroyed => txn_ctx.keyring.destroyed_object_record_key(&object.path),
+        _ => txn_ctx.keyring.object_record_key(&object.path),
     };
     let bytes = object.to_bytes();
-    draft.put_sealed(place, &bytes, drbg);
-    Ok(draft.finish(stamp, &bytes, object, drbg))
+    draft.put_sealed(record_key, &bytes, drbg);
+    Ok(draft.finish(txn_metadata, &bytes, object, drbg))
 }
 
 /// Also finds a destroyed object.
 pub fn read_object(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> Result<Option<ObjectRecord>, InternalError> {
-    let read = |place| Ok(txn_ctx.sealed_records().read(txn_ctx.view, &place)?.map(|(object, _)| object));
-    match read(txn_ctx.keyring.object_record(path))? {
-        None => read(txn_ctx.keyring.destroyed_object_record(path)),
+    let read = |record_key| Ok(txn_ctx.sealed_records().read(txn_ctx.view, &record_key)?.map(|(object, _)| object));
+    match read(txn_ctx.keyring.object_record_key(path))? {
+        None => read(txn_ctx.keyring.destroyed_object_record_key(path)),
         found => Ok(found),
     }
 }
 
-fn present(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> Result<ObjectRecord, Error> {
+fn read_existing_object(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> Result<ObjectRecord, Error> {
     let found = read_object(txn_ctx, path)?.filter(|object| object.state() != ObjectState::Destroyed);
     Ok(found.ok_or(InvalidRequest::NotFound)?)
 }
@@ -257,8 +270,9 @@ pub fn open_object<A: Action<On = ObjectPath>>(
     permit: Permit<A>,
 ) -> Result<(ObjectRecord, SecretBytes), Error> {
     const LOST: InternalError = InternalError("the material of an object is missing or does not open");
-    let (object, place) = (present(txn_ctx, permit.on())?, txn_ctx.keyring.object_material_record(permit.on()));
-    let sealed = txn_ctx.sealed_records().open(&place, &txn_ctx.view.record(&place).ok_or(LOST)?)?;
+    let (object, record_key) =
+        (read_existing_object(txn_ctx, permit.scope())?, txn_ctx.keyring.object_material_record_key(permit.scope()));
+    let sealed = txn_ctx.sealed_records().open(&record_key, &txn_ctx.view.record(&record_key).ok_or(LOST)?)?;
     let material = txn_ctx.wrapping_keys.open_object(&object, sealed.expose()).ok_or(LOST)?;
     Ok((object, material))
 }
@@ -266,7 +280,7 @@ pub fn open_object<A: Action<On = ObjectPath>>(
 /// Which objects of a tenant to list.
 #[derive(Clone)]
 pub enum ObjectQuery {
-    Named(String),
+    ByName(String),
     /// At most this many objects, in no meaningful order, after the page that ended at this tag.
     Page(usize, Option<[u8; 32]>),
 }
@@ -282,22 +296,22 @@ pub fn list_objects(
     permit: Permit<ListObjects>,
     query: &ObjectQuery,
 ) -> Result<ObjectList, Error> {
-    let (tenant, sealed, mut objects) = (permit.spend(), txn_ctx.sealed_records(), Vec::new());
+    let (tenant, sealed, mut objects) = (permit.into_scope(), txn_ctx.sealed_records(), Vec::new());
     match query {
-        ObjectQuery::Named(name) if name.len() > NAME_BYTES_MAX => {}
-        ObjectQuery::Named(name) => {
-            if let Some((id, _)) = sealed.read(txn_ctx.view, &txn_ctx.keyring.object_name_record(&tenant, name))? {
-                objects.push(present(txn_ctx, &ObjectPath { tenant, id })?);
+        ObjectQuery::ByName(name) if name.len() > NAME_BYTES_MAX => {}
+        ObjectQuery::ByName(name) => {
+            if let Some((id, _)) = sealed.read(txn_ctx.view, &txn_ctx.keyring.object_name_record_key(&tenant, name))? {
+                objects.push(read_existing_object(txn_ctx, &ObjectPath { tenant, id })?);
             }
         }
         ObjectQuery::Page(limit, after) => {
             let (all, mut bytes) =
                 (Collection { table: Table::Material, tenant: txn_ctx.keyring.tenant_tag(&tenant) }, 0);
-            for (place, record) in txn_ctx.view.members(&all, *after, *limit) {
-                objects.push(sealed.value(&place, &record)?);
+            for (record_key, record) in txn_ctx.view.scan_collection(&all, *after, *limit) {
+                objects.push(sealed.decode(&record_key, &record)?);
                 bytes += record.value.len();
-                if objects.len() == *limit || bytes >= PAGE_BYTES_MAX {
-                    return Ok(ObjectList { objects, next: Some(place.tag) });
+                if objects.len() == *limit || bytes >= LIST_PAGE_BYTES_MAX {
+                    return Ok(ObjectList { objects, next: Some(record_key.tag) });
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! Idempotent requests: the transaction of a request stores its outcome for a day, so that a repeated request gets the
 //! same answer.
 
-use super::draft::unasked;
+use super::draft::background_txn;
 use super::{IdempotencyKey, TxnContext};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::drbg::Drbg;
@@ -33,7 +33,7 @@ impl Canonical for RequestRecord {
     fn write(&self, w: &mut Writer) {
         w.u16(FORMAT);
         self.operation.write(w);
-        w.raw(&self.hash.0).u64(self.expires.0).lp(&self.outcome);
+        w.raw(&self.hash.0).u64(self.expires.0).len_prefixed(&self.outcome);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
@@ -43,13 +43,13 @@ impl Canonical for RequestRecord {
             operation: Operation::read(r)?,
             hash: Digest::read(r)?,
             expires: UnixMs(r.u64()?),
-            outcome: r.lp(RECORD_BYTES_MAX)?.to_vec(),
+            outcome: r.len_prefixed(RECORD_BYTES_MAX)?.to_vec(),
         })
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replayed {
+pub struct StoredOutcome {
     /// A key record for calls on keys, the seal epoch for `SealAll`, else empty.
     pub outcome: Vec<u8>,
     /// Version of the transaction that carried it out.
@@ -61,12 +61,12 @@ pub struct Replayed {
 ///
 /// # Errors
 /// `RequestReused` if the id belongs to another request.
-pub fn replay<A: Action>(
+pub fn find_stored_outcome<A: Action>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
     IdempotencyKey { id, hash, .. }: &IdempotencyKey,
-) -> Result<Option<Replayed>, Error> {
-    let key = txn_ctx.keyring.request_record(permit.caller().identity(), id);
+) -> Result<Option<StoredOutcome>, Error> {
+    let key = txn_ctx.keyring.request_record_key(permit.caller().identity(), id);
     let Some((record, version)) = txn_ctx.sealed_records().read::<RequestRecord>(txn_ctx.view, &key)? else {
         return Ok(None);
     };
@@ -76,21 +76,24 @@ pub fn replay<A: Action>(
     if record.operation != A::OPERATION || record.hash != *hash {
         return Err(InvalidRequest::RequestReused.into());
     }
-    Ok(Some(Replayed { outcome: record.outcome, version }))
+    Ok(Some(StoredOutcome { outcome: record.outcome, version }))
 }
 
 /// The expired requests among the next `scan` after `after`; and where to continue, if there may be more. A record that cannot be read
 /// stays.
-pub fn expired_requests(
+pub fn find_expired_requests(
     txn_ctx: &TxnContext<'_>,
     after: Option<[u8; 32]>,
     scan: usize,
 ) -> (Vec<(RecordKey, Version)>, Option<[u8; 32]>) {
     let all = Collection { table: Table::Request, tenant: TenantTag::default() };
-    let found = txn_ctx.view.members(&all, after, scan);
+    let found = txn_ctx.view.scan_collection(&all, after, scan);
     let next = found.last().filter(|_| found.len() == scan).map(|(key, _)| key.tag);
     let is_expired = |(key, record): &&(RecordKey, Record)| {
-        txn_ctx.sealed_records().value::<RequestRecord>(key, record).is_ok_and(|request| request.expires <= txn_ctx.now)
+        txn_ctx
+            .sealed_records()
+            .decode::<RequestRecord>(key, record)
+            .is_ok_and(|request| request.expires <= txn_ctx.now)
     };
     (found.iter().filter(is_expired).map(|(key, record)| (*key, record.version)).collect(), next)
 }
@@ -100,5 +103,6 @@ pub fn expired_requests(
 pub fn delete_requests(txn_ctx: &TxnContext<'_>, expired: &[(RecordKey, Version)], drbg: &mut Drbg) -> Option<Txn> {
     let unchanged = expired.iter().filter(|(key, version)| txn_ctx.view.version(key) == *version);
     let deletes: Vec<RecordKey> = unchanged.map(|(key, _)| *key).collect();
-    (!deletes.is_empty()).then(|| unasked(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), deletes, drbg))
+    (!deletes.is_empty())
+        .then(|| background_txn(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), deletes, drbg))
 }

@@ -1,9 +1,9 @@
 //! Destroyed objects whose material is still kept: an administrator restores them, or the schedule deletes it after the wait.
 
-use super::draft::Draft;
-use super::objects::{delete_material, set_metadata, written};
-use super::tenants::count_object;
-use super::{Decision, PAGE_BYTES_MAX, TxnContext, TxnMetadata, VoterClocks};
+use super::draft::TxnDraft;
+use super::objects::{delete_material, set_metadata, write_object_and_finish};
+use super::tenants::adjust_object_count;
+use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata, VoterClocks};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::object::{ObjectPath, ObjectRecord, RestorableObject};
@@ -12,7 +12,7 @@ use crate::record::{Collection, RecordKey, Table};
 use crate::txn::Txn;
 
 /// Objects of one page, at most.
-const PAGE: usize = 256;
+const PAGE_OBJECTS_MAX: usize = 256;
 
 /// Brings an object back as it was before its destruction, but without the names that other objects have now. The quota does not
 /// prevent that.
@@ -22,16 +22,17 @@ pub fn restore_object(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<ObjectRecord>, Error> {
-    let (mut draft, path) = (Draft::by(txn_ctx, &permit), permit.on());
-    let gone = InvalidRequest::Unmet("this object is not destroyed, or its material is deleted already");
-    let mut object = read(txn_ctx, path)?.ok_or(gone)?.object;
-    draft.delete(txn_ctx.keyring.restorable_object_record(path));
-    draft.delete(txn_ctx.keyring.destroyed_object_record(path));
-    count_object(txn_ctx, &mut draft, &path.tenant, 1, drbg)?;
+    let (mut draft, path) = (TxnDraft::from_permit(txn_ctx, &permit), permit.scope());
+    let gone = InvalidRequest::FailedPrecondition("this object is not destroyed, or its material is deleted already");
+    let mut object = read_restorable_object(txn_ctx, path)?.ok_or(gone)?.object;
+    draft.delete(txn_ctx.keyring.restorable_object_record_key(path));
+    draft.delete(txn_ctx.keyring.destroyed_object_record_key(path));
+    adjust_object_count(txn_ctx, &mut draft, &path.tenant, 1, drbg)?;
     let mut kept = std::mem::take(&mut object.metadata);
-    kept.names.retain(|name| txn_ctx.view.record(&txn_ctx.keyring.object_name_record(&path.tenant, name)).is_none());
+    kept.names
+        .retain(|name| txn_ctx.view.record(&txn_ctx.keyring.object_name_record_key(&path.tenant, name)).is_none());
     set_metadata(txn_ctx, &mut draft, &mut object, kept, drbg)?;
-    written(txn_ctx, draft, object, metadata, drbg)
+    write_object_and_finish(txn_ctx, draft, object, metadata, drbg)
 }
 
 pub struct RestorableObjectList {
@@ -46,47 +47,52 @@ pub fn list_restorable_objects(
     permit: Permit<ListRestorableObjects>,
     after: Option<[u8; 32]>,
 ) -> RestorableObjectList {
-    let all = Collection { table: Table::RestorableObject, tenant: txn_ctx.keyring.tenant_tag(permit.on()) };
+    let all = Collection { table: Table::RestorableObject, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
     let (mut objects, mut bytes) = (Vec::new(), 0);
-    for (count, (place, record)) in (1..).zip(txn_ctx.view.members(&all, after, PAGE)) {
-        objects.extend(txn_ctx.sealed_records().value(&place, &record).ok());
+    for (count, (record_key, record)) in (1..).zip(txn_ctx.view.scan_collection(&all, after, PAGE_OBJECTS_MAX)) {
+        objects.extend(txn_ctx.sealed_records().decode(&record_key, &record).ok());
         bytes += record.value.len();
-        if count == PAGE || bytes >= PAGE_BYTES_MAX {
-            return RestorableObjectList { objects, next: Some(place.tag) };
+        if count == PAGE_OBJECTS_MAX || bytes >= LIST_PAGE_BYTES_MAX {
+            return RestorableObjectList { objects, next: Some(record_key.tag) };
         }
     }
     RestorableObjectList { objects, next: None }
 }
 
 /// Up to `limit` restorable objects of all tenants, with their record keys. None for a record that cannot be read.
-pub fn restorable_objects_after(
+pub fn scan_restorable_objects(
     txn_ctx: &TxnContext<'_>,
     after: Option<RecordKey>,
     limit: usize,
 ) -> Vec<(RecordKey, Option<RestorableObject>)> {
-    let found = txn_ctx.view.all(Some(&after.unwrap_or(RecordKey::only(Table::RestorableObject))), limit);
-    let objects = found.iter().take_while(|(place, _)| place.table == Table::RestorableObject);
-    objects.map(|(place, record)| (*place, txn_ctx.sealed_records().value(place, record).ok())).collect()
+    let found = txn_ctx.view.scan_all(Some(&after.unwrap_or(RecordKey::singleton(Table::RestorableObject))), limit);
+    let objects = found.iter().take_while(|(record_key, _)| record_key.table == Table::RestorableObject);
+    objects
+        .map(|(record_key, record)| (*record_key, txn_ctx.sealed_records().decode(record_key, record).ok()))
+        .collect()
 }
 
 /// Deletes the material of a destroyed object. None if its wait is not over.
-pub fn delete_object_due(
+pub fn delete_object_material_if_due(
     txn_ctx: &TxnContext<'_>,
     path: &ObjectPath,
     clocks: VoterClocks,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Option<Txn>, InternalError> {
-    if read(txn_ctx, path)?.is_none_or(|restorable| restorable.until > clocks.earliest) {
+    if read_restorable_object(txn_ctx, path)?.is_none_or(|restorable| restorable.until > clocks.earliest) {
         return Ok(None);
     }
-    let mut draft = Draft::scheduled(txn_ctx, Operation::DestroyObject);
-    draft.delete(txn_ctx.keyring.restorable_object_record(path));
+    let mut draft = TxnDraft::for_scheduled_change(txn_ctx, Operation::DestroyObject);
+    draft.delete(txn_ctx.keyring.restorable_object_record_key(path));
     delete_material(txn_ctx, &mut draft, path, drbg);
     Ok(Some(draft.finish(metadata, &[], (), drbg).txn))
 }
 
-fn read(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> Result<Option<RestorableObject>, InternalError> {
-    let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.restorable_object_record(path))?;
+fn read_restorable_object(
+    txn_ctx: &TxnContext<'_>,
+    path: &ObjectPath,
+) -> Result<Option<RestorableObject>, InternalError> {
+    let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.restorable_object_record_key(path))?;
     Ok(found.map(|(restorable, _)| restorable))
 }

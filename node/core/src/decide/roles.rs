@@ -1,10 +1,10 @@
 //! Sets, deletes and lists roles; denies and allows certificates.
 
-use super::draft::Draft;
-use super::security_keys::forget_holder;
-use super::{Decision, PAGE_BYTES_MAX, TxnContext, TxnMetadata};
+use super::draft::TxnDraft;
+use super::security_keys::remove_keys_of_holder;
+use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::custody::resharing::Underway;
+use crate::custody::resharing::PendingResharing;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::member_list::Custodians;
@@ -13,7 +13,7 @@ use crate::policy::{
     Action, AllowCertificate, DeleteRole, DeniedRecord, DenyCertificate, GRANTS_MAX, GrantRecord, KeyGrant, Permit,
     RoleBinding, RoleKind, RoleSet, SetRole,
 };
-use crate::record::{Collection, RecordKey, Table, TenantTag, Version, View};
+use crate::record::{Collection, RecordKey, RecordView, Table, TenantTag, Version};
 use crate::sealed_records;
 use crate::time::UnixMs;
 use crate::txn::Precondition;
@@ -29,7 +29,7 @@ const ROLE_BINDINGS_AT_ONCE: usize = 64;
 
 /// All rights of one identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Role {
+pub struct CallerRoles {
     pub identity: Identity,
     /// Contains `KeyUser` if and only if there are grants.
     pub kinds: RoleSet,
@@ -37,16 +37,16 @@ pub struct Role {
     pub grants: Vec<KeyGrant>,
 }
 
-impl Role {
-    fn check(&self) -> Result<(), InvalidRequest> {
-        let user = self.kinds.has(RoleKind::KeyUser);
+impl CallerRoles {
+    fn validate(&self) -> Result<(), InvalidRequest> {
+        let user = self.kinds.contains(RoleKind::KeyUser);
         if self.kinds.is_empty() {
             return Err(InvalidRequest::BadRequest("at least one role; to take all away, delete the role"));
         }
         if user == self.grants.is_empty() {
             return Err(InvalidRequest::BadRequest("keys only for a key user, and at least one for each"));
         }
-        if user && self.kinds.has(RoleKind::Administrator) {
+        if user && self.kinds.contains(RoleKind::Administrator) {
             return Err(InvalidRequest::RolesExclude);
         }
         self.check_grants()
@@ -63,14 +63,14 @@ impl Role {
         if useful && once { Ok(()) } else { Err(InvalidRequest::BadRequest("each key once, with at least one right")) }
     }
 
-    fn stewardship(&self) -> RoleSet {
+    fn cluster_roles(&self) -> RoleSet {
         self.kinds.without(RoleKind::KeyUser)
     }
 }
 
-pub(crate) fn has_role(view: &dyn View, identity: &Identity, kind: RoleKind) -> Result<bool, InternalError> {
-    let role_binding = sealed_records::read_open::<RoleBinding>(view, &RoleBinding::key(identity))?;
-    Ok(role_binding.is_some_and(|(role_binding, _)| role_binding.roles.has(kind)))
+pub(crate) fn has_role(view: &dyn RecordView, identity: &Identity, kind: RoleKind) -> Result<bool, InternalError> {
+    let role_binding = sealed_records::read_clear::<RoleBinding>(view, &RoleBinding::record_key(identity))?;
+    Ok(role_binding.is_some_and(|(role_binding, _)| role_binding.roles.contains(kind)))
 }
 
 /// Replaces the roles and grants of an identity.
@@ -80,15 +80,15 @@ pub(crate) fn has_role(view: &dyn View, identity: &Identity, kind: RoleKind) -> 
 pub fn set_role(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<SetRole>,
-    role: Role,
+    role: CallerRoles,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Result<Decision<Role>, Error> {
-    role.check()?;
-    role.grants.iter().try_for_each(|grant| txn_ctx.needs(grant.uses.feature_level()))?;
-    let mut draft = Draft::by(txn_ctx, &permit);
-    restrain(txn_ctx, &mut draft, &permit, &role.identity, role.stewardship())?;
-    write_stewardship(&mut draft, &role);
+) -> Result<Decision<CallerRoles>, Error> {
+    role.validate()?;
+    role.grants.iter().try_for_each(|grant| txn_ctx.require_feature_level(grant.uses.feature_level()))?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    handle_role_loss(txn_ctx, &mut draft, &permit, &role.identity, role.cluster_roles())?;
+    write_role_binding(&mut draft, &role);
     write_grants(txn_ctx, &mut draft, &role, drbg);
     Ok(draft.finish(metadata, &[], role, drbg))
 }
@@ -105,10 +105,10 @@ pub fn delete_role(
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
     read_role(txn_ctx, identity)?.ok_or(InvalidRequest::NotFound)?;
-    let mut draft = Draft::by(txn_ctx, &permit);
-    restrain(txn_ctx, &mut draft, &permit, identity, RoleSet::default())?;
-    draft.delete(RoleBinding::key(identity));
-    draft.delete(txn_ctx.keyring.grant_record(identity));
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    handle_role_loss(txn_ctx, &mut draft, &permit, identity, RoleSet::default())?;
+    draft.delete(RoleBinding::record_key(identity));
+    draft.delete(txn_ctx.keyring.grant_record_key(identity));
     Ok(draft.finish(metadata, &[], (), drbg))
 }
 
@@ -126,16 +126,17 @@ pub fn deny_certificate(
     if key_hash == *permit.caller().key_hash() {
         return Err(InvalidRequest::OwnCertificate.into());
     }
-    let mut draft = Draft::by(txn_ctx, &permit);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let denied = list_denied(txn_ctx.view)?;
-    let theirs = denied.iter().filter(|one| one.by == *permit.caller().identity()).count();
+    let theirs = denied.iter().filter(|one| one.denied_by == *permit.caller().identity()).count();
     // Allowing a certificate again may need approvals, so one administrator alone must not be able to fill the table.
     if denied.len() >= DENIED_MAX || theirs >= DENIED_BY_ONE_MAX {
         return Err(InvalidRequest::TooMany("denied certificates").into());
     }
-    draft.also(Precondition::Members(DENIED, txn_ctx.view.members_version(&DENIED)));
-    let record = DeniedRecord { key_hash, by: permit.caller().identity().clone(), since: txn_ctx.date() };
-    draft.put_open(DeniedRecord::key(&key_hash), &record);
+    draft.add_precondition(Precondition::Members(DENIED, txn_ctx.view.collection_version(&DENIED)));
+    let record =
+        DeniedRecord { key_hash, denied_by: permit.caller().identity().clone(), since: txn_ctx.display_time() };
+    draft.put_clear(DeniedRecord::record_key(&key_hash), &record);
     Ok(draft.finish(metadata, &[], (), drbg))
 }
 
@@ -148,24 +149,28 @@ pub fn allow_certificate(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    let place = DeniedRecord::key(&key_hash);
-    txn_ctx.view.record(&place).ok_or(InvalidRequest::NotFound)?;
-    let mut draft = Draft::by(txn_ctx, &permit);
-    draft.delete(place);
+    let record_key = DeniedRecord::record_key(&key_hash);
+    txn_ctx.view.record(&record_key).ok_or(InvalidRequest::NotFound)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.delete(record_key);
     Ok(draft.finish(metadata, &[], (), drbg))
 }
 
 /// The roles and grants of an identity, and the newest version among their records.
-pub fn read_role(txn_ctx: &TxnContext<'_>, identity: &Identity) -> Result<Option<(Role, Version)>, InternalError> {
-    let role_binding = sealed_records::read_open::<RoleBinding>(txn_ctx.view, &RoleBinding::key(identity))?;
-    let grant = txn_ctx.sealed_records().read::<GrantRecord>(txn_ctx.view, &txn_ctx.keyring.grant_record(identity))?;
+pub fn read_role(
+    txn_ctx: &TxnContext<'_>,
+    identity: &Identity,
+) -> Result<Option<(CallerRoles, Version)>, InternalError> {
+    let role_binding = sealed_records::read_clear::<RoleBinding>(txn_ctx.view, &RoleBinding::record_key(identity))?;
+    let grant =
+        txn_ctx.sealed_records().read::<GrantRecord>(txn_ctx.view, &txn_ctx.keyring.grant_record_key(identity))?;
     if role_binding.is_none() && grant.is_none() {
         return Ok(None);
     }
     let (roles, first) = role_binding.map_or((RoleSet::default(), 0), |(record, version)| (record.roles, version));
     let (grants, second) = grant.map_or((Vec::new(), 0), |(record, version)| (record.grants, version));
     let kinds = if grants.is_empty() { roles } else { roles.with(RoleKind::KeyUser) };
-    Ok(Some((Role { identity: identity.clone(), kinds, grants }, first.max(second))))
+    Ok(Some((CallerRoles { identity: identity.clone(), kinds, grants }, first.max(second))))
 }
 
 /// Position in the list of roles: first identities with cluster roles, then those that are only key users.
@@ -198,7 +203,7 @@ impl Canonical for RoleCursor {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoleList {
     /// Each with the newest version among its records.
-    pub roles: Vec<(Role, Version)>,
+    pub roles: Vec<(CallerRoles, Version)>,
     /// Where the next page begins, if there may be one.
     pub next: Option<RoleCursor>,
 }
@@ -217,11 +222,11 @@ pub fn list_roles(
     }
 }
 
-pub fn list_denied(view: &dyn View) -> Result<Vec<DeniedRecord>, InternalError> {
+pub fn list_denied(view: &dyn RecordView) -> Result<Vec<DeniedRecord>, InternalError> {
     let read = |(_, record): &(RecordKey, crate::record::Record)| {
         DeniedRecord::from_bytes(&record.value).map_err(|_| InternalError("a denied record cannot be read"))
     };
-    view.members(&DENIED, None, DENIED_MAX).iter().map(read).collect()
+    view.scan_collection(&DENIED, None, DENIED_MAX).iter().map(read).collect()
 }
 
 const ROLE_BINDINGS: Collection = Collection { table: Table::RoleBinding, tenant: TenantTag([0; 16]) };
@@ -233,81 +238,81 @@ fn list_role_bindings(
     after: Option<[u8; 32]>,
     limit: usize,
 ) -> Result<RoleList, InternalError> {
-    let found = txn_ctx.view.members(&ROLE_BINDINGS, after, limit);
+    let found = txn_ctx.view.scan_collection(&ROLE_BINDINGS, after, limit);
     let mut roles = Vec::with_capacity(found.len());
-    for (n, (place, record)) in found.iter().enumerate() {
+    for (n, (record_key, record)) in found.iter().enumerate() {
         let role_binding = read_role_binding(&record.value)?;
         roles.extend(read_role(txn_ctx, &role_binding.identity)?);
-        if n + 1 == limit || is_full(&roles) {
-            return Ok(RoleList { roles, next: Some(RoleCursor::ClusterRoles(place.tag)) });
+        if n + 1 == limit || is_page_full(&roles) {
+            return Ok(RoleList { roles, next: Some(RoleCursor::ClusterRoles(record_key.tag)) });
         }
     }
     Ok(RoleList { roles, next: Some(RoleCursor::Users(None)) })
 }
 
 fn list_users(txn_ctx: &TxnContext<'_>, after: Option<[u8; 32]>, limit: usize) -> Result<RoleList, InternalError> {
-    let found = txn_ctx.view.members(&USERS, after, limit);
+    let found = txn_ctx.view.scan_collection(&USERS, after, limit);
     let mut roles = Vec::with_capacity(found.len());
-    for (n, (place, record)) in found.iter().enumerate() {
-        let user: GrantRecord = txn_ctx.sealed_records().value(place, record)?;
-        if txn_ctx.view.record(&RoleBinding::key(&user.identity)).is_none() {
+    for (n, (record_key, record)) in found.iter().enumerate() {
+        let user: GrantRecord = txn_ctx.sealed_records().decode(record_key, record)?;
+        if txn_ctx.view.record(&RoleBinding::record_key(&user.identity)).is_none() {
             roles.extend(read_role(txn_ctx, &user.identity)?);
         }
-        if n + 1 == limit || is_full(&roles) {
-            return Ok(RoleList { roles, next: Some(RoleCursor::Users(Some(place.tag))) });
+        if n + 1 == limit || is_page_full(&roles) {
+            return Ok(RoleList { roles, next: Some(RoleCursor::Users(Some(record_key.tag))) });
         }
     }
     Ok(RoleList { roles, next: None })
 }
 
 /// True if an answer should hold no more roles. Assumes names of the greatest length.
-fn is_full(roles: &[(Role, Version)]) -> bool {
-    roles.iter().map(|(role, _)| role.grants.len()).sum::<usize>() * GRANT_BYTES_MAX >= PAGE_BYTES_MAX
+fn is_page_full(roles: &[(CallerRoles, Version)]) -> bool {
+    roles.iter().map(|(role, _)| role.grants.len()).sum::<usize>() * GRANT_BYTES_MAX >= LIST_PAGE_BYTES_MAX
 }
 
 fn read_role_binding(value: &[u8]) -> Result<RoleBinding, InternalError> {
     RoleBinding::from_bytes(value).map_err(|_| InternalError("a steward record cannot be read"))
 }
 
-fn write_stewardship(draft: &mut Draft<'_, '_>, role: &Role) {
-    let place = RoleBinding::key(&role.identity);
-    match role.stewardship() {
-        none if none.is_empty() => draft.delete(place),
-        roles => draft.put_open(place, &RoleBinding { identity: role.identity.clone(), roles }),
+fn write_role_binding(draft: &mut TxnDraft<'_, '_>, role: &CallerRoles) {
+    let record_key = RoleBinding::record_key(&role.identity);
+    match role.cluster_roles() {
+        none if none.is_empty() => draft.delete(record_key),
+        roles => draft.put_clear(record_key, &RoleBinding { identity: role.identity.clone(), roles }),
     }
 }
 
-fn write_grants(txn_ctx: &TxnContext<'_>, draft: &mut Draft<'_, '_>, role: &Role, drbg: &mut Drbg) {
-    let place = txn_ctx.keyring.grant_record(&role.identity);
+fn write_grants(txn_ctx: &TxnContext<'_>, draft: &mut TxnDraft<'_, '_>, role: &CallerRoles, drbg: &mut Drbg) {
+    let record_key = txn_ctx.keyring.grant_record_key(&role.identity);
     if role.grants.is_empty() {
-        return draft.delete(place);
+        return draft.delete(record_key);
     }
     let record = GrantRecord { identity: role.identity.clone(), grants: role.grants.clone() };
-    draft.put_sealed(place, &record.to_bytes(), drbg);
+    draft.put_sealed(record_key, &record.to_bytes(), drbg);
 }
 
 /// Refuses a change that would leave the cluster without an administrator, or with too few custodians to unseal it.
 /// Removes what belonged to a role that is lost.
-fn restrain<A: Action>(
+fn handle_role_loss<A: Action>(
     txn_ctx: &TxnContext<'_>,
-    draft: &mut Draft<'_, '_>,
+    draft: &mut TxnDraft<'_, '_>,
     permit: &Permit<A>,
     identity: &Identity,
     roles: RoleSet,
 ) -> Result<(), Error> {
-    let before = sealed_records::read_open::<RoleBinding>(txn_ctx.view, &RoleBinding::key(identity))?;
+    let before = sealed_records::read_clear::<RoleBinding>(txn_ctx.view, &RoleBinding::record_key(identity))?;
     let before = before.map_or(RoleSet::default(), |(record, _)| record.roles);
-    let loses = |kind| before.has(kind) && !roles.has(kind);
+    let loses = |kind| before.contains(kind) && !roles.contains(kind);
     // An administrator who removes another's role remains one, because the permit has that precondition. So another
     // administrator must exist only if the caller removes their own role.
     if loses(RoleKind::Administrator) && identity == permit.caller().identity() {
-        draft.also(other_administrator(txn_ctx, identity)?);
+        draft.add_precondition(other_administrator_precondition(txn_ctx, identity)?);
     }
     if loses(RoleKind::Administrator) {
-        forget_holder(txn_ctx.view, draft, identity)?;
+        remove_keys_of_holder(txn_ctx.view, draft, identity)?;
     }
     if loses(RoleKind::Custodian) {
-        enough_custodians(txn_ctx, draft, identity)?;
+        check_enough_custodians_remain(txn_ctx, draft, identity)?;
         void_resharing(txn_ctx, draft, identity)?;
     }
     Ok(())
@@ -315,29 +320,31 @@ fn restrain<A: Action>(
 
 /// Voids a resharing that names an identity as new holder after it has lost the custodian role: otherwise the resharing
 /// would give the role back.
-fn void_resharing(txn_ctx: &TxnContext<'_>, draft: &mut Draft<'_, '_>, identity: &Identity) -> Result<(), Error> {
-    let place = RecordKey::only(Table::Resharing);
-    draft.rely(&place);
-    let Some((mut underway, _)) = sealed_records::read_open::<Underway>(txn_ctx.view, &place)? else { return Ok(()) };
+fn void_resharing(txn_ctx: &TxnContext<'_>, draft: &mut TxnDraft<'_, '_>, identity: &Identity) -> Result<(), Error> {
+    let record_key = RecordKey::singleton(Table::Resharing);
+    draft.require_unchanged(&record_key);
+    let Some((mut underway, _)) = sealed_records::read_clear::<PendingResharing>(txn_ctx.view, &record_key)? else {
+        return Ok(());
+    };
     let resharing = &mut underway.signed.resharing;
     if resharing.next.holders.iter().any(|holder| holder.keys.identity == *identity) {
         // The record stays, so that no later resharing uses the same slot number.
         resharing.expires = UnixMs(0);
-        draft.put_open(place, &underway);
+        draft.put_clear(record_key, &underway);
     }
     Ok(())
 }
 
 /// A precondition on some other administrator's record: if two administrators remove themselves at the same time, one
 /// of them fails.
-fn other_administrator(txn_ctx: &TxnContext<'_>, identity: &Identity) -> Result<Precondition, Error> {
+fn other_administrator_precondition(txn_ctx: &TxnContext<'_>, identity: &Identity) -> Result<Precondition, Error> {
     let mut after = None;
     loop {
-        let found = txn_ctx.view.members(&ROLE_BINDINGS, after, ROLE_BINDINGS_AT_ONCE);
-        for (place, record) in &found {
+        let found = txn_ctx.view.scan_collection(&ROLE_BINDINGS, after, ROLE_BINDINGS_AT_ONCE);
+        for (record_key, record) in &found {
             let role_binding = read_role_binding(&record.value)?;
-            if role_binding.roles.has(RoleKind::Administrator) && role_binding.identity != *identity {
-                return Ok(Precondition::Exact(*place, record.version));
+            if role_binding.roles.contains(RoleKind::Administrator) && role_binding.identity != *identity {
+                return Ok(Precondition::Exact(*record_key, record.version));
             }
         }
         let Some((last, _)) = found.last() else { return Err(InvalidRequest::LastAdministrator.into()) };
@@ -347,20 +354,26 @@ fn other_administrator(txn_ctx: &TxnContext<'_>, identity: &Identity) -> Result<
 
 /// Refuses unless the other holders with the custodian role number more than the threshold: with exactly the threshold,
 /// the next loss would be final. Adds their role bindings as preconditions.
-fn enough_custodians(txn_ctx: &TxnContext<'_>, draft: &mut Draft<'_, '_>, identity: &Identity) -> Result<(), Error> {
-    let place = RecordKey::only(Table::Custodians);
-    draft.rely(&place);
-    let Some((custodians, _)) = sealed_records::read_open::<Custodians>(txn_ctx.view, &place)? else { return Ok(()) };
+fn check_enough_custodians_remain(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    identity: &Identity,
+) -> Result<(), Error> {
+    let record_key = RecordKey::singleton(Table::Custodians);
+    draft.require_unchanged(&record_key);
+    let Some((custodians, _)) = sealed_records::read_clear::<Custodians>(txn_ctx.view, &record_key)? else {
+        return Ok(());
+    };
     let holders = || custodians.holders.iter().map(|h| &h.keys.identity);
     if !holders().any(|holder| holder == identity) {
         return Ok(());
     }
     let mut able = 0;
     for holder in holders().filter(|holder| *holder != identity) {
-        let place = RoleBinding::key(holder);
-        let role_binding = sealed_records::read_open::<RoleBinding>(txn_ctx.view, &place)?;
-        if role_binding.is_some_and(|(record, _)| record.roles.has(RoleKind::Custodian)) {
-            draft.rely(&place);
+        let record_key = RoleBinding::record_key(holder);
+        let role_binding = sealed_records::read_clear::<RoleBinding>(txn_ctx.view, &record_key)?;
+        if role_binding.is_some_and(|(record, _)| record.roles.contains(RoleKind::Custodian)) {
+            draft.require_unchanged(&record_key);
             able += 1;
         }
     }
@@ -369,36 +382,36 @@ fn enough_custodians(txn_ctx: &TxnContext<'_>, draft: &mut Draft<'_, '_>, identi
 
 #[cfg(test)]
 mod tests {
-    use super::super::test_cluster::{TestCluster, who};
+    use super::super::test_cluster::{TestCluster, parse_identity};
     use super::*;
     use crate::policy::Cluster;
     use crate::policy::UseSet;
 
     #[test]
-    fn a_page_of_long_roles_ends_before_an_answer_is_too_long() {
-        let mut cluster = TestCluster::founded();
+    fn list_roles_limits_page_size_in_bytes() {
+        let mut cluster = TestCluster::new();
         let key = |n: usize| KeyGrant {
             tenant: "acme".parse().unwrap(),
             key: Some(format!("k{n}").parse().unwrap()),
-            uses: UseSet::ciphers(true, true),
+            uses: UseSet::from_encrypt_decrypt(true, true),
         };
         for n in 0..40 {
-            let identity = who(&format!("spiffe://example.org/claviger/service/s{n}"));
+            let identity = parse_identity(&format!("spiffe://example.org/claviger/service/s{n}"));
             // Every second one is an auditor too: those are listed first.
             let kinds = match n % 2 {
-                0 => RoleSet::of(&[RoleKind::KeyUser]),
-                _ => RoleSet::of(&[RoleKind::KeyUser, RoleKind::Auditor]),
+                0 => RoleSet::from_kinds(&[RoleKind::KeyUser]),
+                _ => RoleSet::from_kinds(&[RoleKind::KeyUser, RoleKind::Auditor]),
             };
-            let role = Role { identity, kinds, grants: (0..GRANTS_MAX).map(key).collect() };
-            let (permit, mut luck) = (cluster.permit(Cluster), cluster.luck());
-            let decision = set_role(&cluster.txn_ctx(), permit, role, TxnMetadata::default(), &mut luck).unwrap();
+            let role = CallerRoles { identity, kinds, grants: (0..GRANTS_MAX).map(key).collect() };
+            let (permit, mut drbg) = (cluster.admin_permit(Cluster), cluster.fork_drbg());
+            let decision = set_role(&cluster.txn_ctx(), permit, role, TxnMetadata::default(), &mut drbg).unwrap();
             cluster.apply(&decision.txn).unwrap();
         }
         let (mut long, mut after) = (0, None);
         loop {
             let page = list_roles(&cluster.txn_ctx(), after, 256).unwrap();
             let grants: usize = page.roles.iter().map(|(role, _)| role.grants.len()).sum();
-            assert!(grants * GRANT_BYTES_MAX < 2 * PAGE_BYTES_MAX, "{grants} grants");
+            assert!(grants * GRANT_BYTES_MAX < 2 * LIST_PAGE_BYTES_MAX, "{grants} grants");
             long += page.roles.iter().filter(|(role, _)| role.grants.len() == GRANTS_MAX).count();
             after = page.next;
             if after.is_none() {

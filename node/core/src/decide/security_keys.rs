@@ -1,7 +1,7 @@
 //! Registers the security keys of administrators, and decides which calls must be confirmed with one.
 
-use super::approvals::{Requested, generation};
-use super::draft::Draft;
+use super::approvals::{ChangeRequest, current_generation};
+use super::draft::TxnDraft;
 use super::roles::has_role;
 use super::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
@@ -12,14 +12,14 @@ use crate::policy::{
     Action, AddSecurityKey, Operation, Permit, RemoveSecurityKey, ReplaceSecurityKeys, RoleBinding, RoleKind,
     SetSecurityKeyPolicy,
 };
-use crate::record::{RecordKey, Table, View};
-use crate::sealed_records::read_open;
+use crate::record::{RecordKey, RecordView, Table};
+use crate::sealed_records::read_clear;
 use crate::security_key::{
-    CONFIRMATION_MS_MAX, SECURITY_KEYS_MAX, SECURITY_KEYS_OF_ONE_MAX, SecurityKey, SecurityKeys, SshPublicKey,
+    CONFIRMATION_MS_MAX, SECURITY_KEYS_MAX, SECURITY_KEYS_PER_HOLDER_MAX, SecurityKey, SecurityKeys, SshPublicKey,
 };
 
 /// Calls that need a security key, or custodians in its place, although no approval policy can list them.
-pub(super) const ALSO_DANGEROUS: [Operation; 6] = [
+pub(super) const EXTRA_CONFIRMED_OPERATIONS: [Operation; 6] = [
     Operation::RestoreObject,
     Operation::SetApprovalPolicy,
     Operation::AddSecurityKey,
@@ -28,12 +28,12 @@ pub(super) const ALSO_DANGEROUS: [Operation; 6] = [
     Operation::SetSecurityKeyPolicy,
 ];
 
-pub fn security_keys(view: &dyn View) -> Result<SecurityKeys, InternalError> {
-    Ok(read_open(view, &SecurityKeys::key())?.map(|(record, _)| record).unwrap_or_default())
+pub fn read_security_keys(view: &dyn RecordView) -> Result<SecurityKeys, InternalError> {
+    Ok(read_clear(view, &SecurityKeys::record_key())?.map(|(record, _)| record).unwrap_or_default())
 }
 
 /// # Errors
-/// `Unmet` unless `holder` is an administrator and the key is new; `TooMany`.
+/// `FailedPrecondition` unless `holder` is an administrator and the key is new; `TooMany`.
 pub fn add_security_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<AddSecurityKey>,
@@ -41,7 +41,7 @@ pub fn add_security_key(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    register(txn_ctx, &permit, security_keys(txn_ctx.view)?, new, metadata, drbg)
+    register_security_key(txn_ctx, &permit, read_security_keys(txn_ctx.view)?, new, metadata, drbg)
 }
 
 /// As [`add_security_key`], in place of all keys that `holder` has. Custodians must approve this.
@@ -52,12 +52,12 @@ pub fn replace_security_keys(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    let mut record = security_keys(txn_ctx.view)?;
+    let mut record = read_security_keys(txn_ctx.view)?;
     record.keys.retain(|key| key.holder != *holder);
-    register(txn_ctx, &permit, record, (holder, public), metadata, drbg)
+    register_security_key(txn_ctx, &permit, record, (holder, public), metadata, drbg)
 }
 
-fn register<A: Action>(
+fn register_security_key<A: Action>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
     mut record: SecurityKeys,
@@ -65,26 +65,28 @@ fn register<A: Action>(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    txn_ctx.needs(FeatureLevel::SECURITY_KEYS)?;
+    txn_ctx.require_feature_level(FeatureLevel::SECURITY_KEYS)?;
     if !has_role(txn_ctx.view, holder, RoleKind::Administrator)? {
-        return Err(InvalidRequest::Unmet("only administrators have security keys: give that role first").into());
+        return Err(
+            InvalidRequest::FailedPrecondition("only administrators have security keys: give that role first").into()
+        );
     }
     if record.keys.iter().any(|key| key.public == *public) {
-        return Err(InvalidRequest::Unmet("this security key is registered already").into());
+        return Err(InvalidRequest::FailedPrecondition("this security key is registered already").into());
     }
-    if record.keys.len() >= SECURITY_KEYS_MAX || record.of(holder).count() >= SECURITY_KEYS_OF_ONE_MAX {
+    if record.keys.len() >= SECURITY_KEYS_MAX || record.keys_of_holder(holder).count() >= SECURITY_KEYS_PER_HOLDER_MAX {
         return Err(InvalidRequest::TooMany("security keys: 8 for an administrator, 256 in all").into());
     }
-    let (added_by, added) = (permit.caller().identity().clone(), txn_ctx.date());
+    let (added_by, added) = (permit.caller().identity().clone(), txn_ctx.display_time());
     record.keys.push(SecurityKey { holder: holder.clone(), public: public.clone(), added_by, added });
-    let mut draft = Draft::by(txn_ctx, permit);
-    draft.rely(&RoleBinding::key(holder));
-    draft.put_open(SecurityKeys::key(), &record);
+    let mut draft = TxnDraft::from_permit(txn_ctx, permit);
+    draft.require_unchanged(&RoleBinding::record_key(holder));
+    draft.put_clear(SecurityKeys::record_key(), &record);
     Ok(draft.finish(metadata, &[], (), drbg))
 }
 
 /// # Errors
-/// `NotFound`; `Unmet` for the caller's own last key while keys are required.
+/// `NotFound`; `FailedPrecondition` for the caller's own last key while keys are required.
 pub fn remove_security_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RemoveSecurityKey>,
@@ -92,20 +94,23 @@ pub fn remove_security_key(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    let mut record = security_keys(txn_ctx.view)?;
+    let mut record = read_security_keys(txn_ctx.view)?;
     let is_named = |key: &SecurityKey| key.holder == *holder && key.public.fingerprint() == fingerprint;
-    let place = record.keys.iter().position(is_named).ok_or(InvalidRequest::NotFound)?;
-    record.keys.remove(place);
-    if record.required.is_some() && holder == permit.caller().identity() && record.of(holder).next().is_none() {
-        return Err(InvalidRequest::Unmet("this is your last security key: add another one first").into());
+    let index = record.keys.iter().position(is_named).ok_or(InvalidRequest::NotFound)?;
+    record.keys.remove(index);
+    if record.required.is_some()
+        && holder == permit.caller().identity()
+        && record.keys_of_holder(holder).next().is_none()
+    {
+        return Err(InvalidRequest::FailedPrecondition("this is your last security key: add another one first").into());
     }
-    let mut draft = Draft::by(txn_ctx, &permit);
-    draft.put_open(SecurityKeys::key(), &record);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.put_clear(SecurityKeys::record_key(), &record);
     Ok(draft.finish(metadata, &[], (), drbg))
 }
 
 /// # Errors
-/// `Unmet` if nothing would change, and in a cluster without custodians.
+/// `FailedPrecondition` if nothing would change, and in a cluster without custodians.
 pub fn set_security_key_policy(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<SetSecurityKeyPolicy>,
@@ -113,62 +118,67 @@ pub fn set_security_key_policy(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    txn_ctx.needs(FeatureLevel::SECURITY_KEYS)?;
-    let record = security_keys(txn_ctx.view)?;
+    txn_ctx.require_feature_level(FeatureLevel::SECURITY_KEYS)?;
+    let record = read_security_keys(txn_ctx.view)?;
     if record.required.is_some() == required {
         let sentence = if required { "security keys are required already" } else { "security keys are not required" };
-        return Err(InvalidRequest::Unmet(sentence).into());
+        return Err(InvalidRequest::FailedPrecondition(sentence).into());
     }
-    if txn_ctx.view.record(&RecordKey::only(Table::Custodians)).is_none() {
+    if txn_ctx.view.record(&RecordKey::singleton(Table::Custodians)).is_none() {
         let sentence = "this cluster has no custodians, who could replace a lost security key: it cannot require one";
-        return Err(InvalidRequest::Unmet(sentence).into());
+        return Err(InvalidRequest::FailedPrecondition(sentence).into());
     }
-    let mut draft = Draft::by(txn_ctx, &permit);
-    draft.put_open(SecurityKeys::key(), &SecurityKeys { required: required.then(|| txn_ctx.date()), ..record });
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.put_clear(
+        SecurityKeys::record_key(),
+        &SecurityKeys { required: required.then(|| txn_ctx.display_time()), ..record },
+    );
     Ok(draft.finish(metadata, &[], (), drbg))
 }
 
 /// Removes the keys of an identity that stops being an administrator. Otherwise they would count again if another person got the
 /// same name and role.
-pub(super) fn forget_holder(
-    view: &dyn View,
-    draft: &mut Draft<'_, '_>,
+pub(super) fn remove_keys_of_holder(
+    view: &dyn RecordView,
+    draft: &mut TxnDraft<'_, '_>,
     holder: &Identity,
 ) -> Result<(), InternalError> {
-    let mut record = security_keys(view)?;
-    if record.of(holder).next().is_some() {
+    let mut record = read_security_keys(view)?;
+    if record.keys_of_holder(holder).next().is_some() {
         record.keys.retain(|key| key.holder != *holder);
-        draft.put_open(SecurityKeys::key(), &record);
+        draft.put_clear(SecurityKeys::record_key(), &record);
     }
     Ok(())
 }
 
 /// True if custodians must approve the call in place of a security key, which may be lost.
-pub(super) fn needs_custodians(view: &dyn View, operation: Operation) -> Result<bool, InternalError> {
+pub(super) fn needs_custodian_approval(view: &dyn RecordView, operation: Operation) -> Result<bool, InternalError> {
     Ok(match operation {
         Operation::ReplaceSecurityKeys => true,
         // While keys are required, the only possible change ends that.
-        Operation::SetSecurityKeyPolicy => security_keys(view)?.required.is_some(),
+        Operation::SetSecurityKeyPolicy => read_security_keys(view)?.required.is_some(),
         _ => false,
     })
 }
 
 /// Checks the confirmation of a dangerous call, if it needs one. Programs with the right to manage keys need none: an
 /// administrator has confirmed that right.
-pub(super) fn check_confirmation(txn_ctx: &TxnContext<'_>, requested: &Requested<'_>) -> Result<(), Error> {
-    let (record, Requested { by, operation, asked, confirmation }) = (security_keys(txn_ctx.view)?, *requested);
+pub(super) fn check_confirmation(txn_ctx: &TxnContext<'_>, request: &ChangeRequest<'_>) -> Result<(), Error> {
+    let (record, ChangeRequest { requester, operation, idempotency_key, confirmation }) =
+        (read_security_keys(txn_ctx.view)?, *request);
     // The call that begins to require keys proves that its caller has one that works.
     let required = record.required.is_some() || operation == Operation::SetSecurityKeyPolicy;
     // Custodians agree to new shares with their old ones. A lost security key must not delay that.
-    let by_custodians = operation == Operation::ConsentToResharing || needs_custodians(txn_ctx.view, operation)?;
-    if !required || by_custodians || !has_role(txn_ctx.view, by, RoleKind::Administrator)? {
+    let by_custodians =
+        operation == Operation::ConsentToResharing || needs_custodian_approval(txn_ctx.view, operation)?;
+    if !required || by_custodians || !has_role(txn_ctx.view, requester, RoleKind::Administrator)? {
         return Ok(());
     }
-    if record.of(by).next().is_none() {
+    if record.keys_of_holder(requester).next().is_none() {
         return Err(ConfirmationRefused::NoKey.into());
     }
     // Without a request id, one signature could make the same change several times. The request for new shares has no such field.
-    if asked.is_none() && operation != Operation::BeginResharing {
+    if idempotency_key.is_none() && operation != Operation::BeginResharing {
         return Err(InvalidRequest::BadRequest("a request id, as the call needs a security key: use `claviger`").into());
     }
     let confirmation = confirmation.ok_or(InvalidRequest::Unconfirmed)?;
@@ -176,8 +186,8 @@ pub(super) fn check_confirmation(txn_ctx: &TxnContext<'_>, requested: &Requested
     if confirmation.time.0.abs_diff(txn_ctx.clock.0) > CONFIRMATION_MS_MAX {
         return Err(ConfirmationRefused::OtherTime.into());
     }
-    let statement = confirmation.statement(&txn_ctx.lineage, generation(txn_ctx)?, by, operation);
-    Ok(SshPublicKey::verify_any(record.of(by), statement.as_bytes(), &confirmation.signature)?)
+    let statement = confirmation.statement(&txn_ctx.lineage, current_generation(txn_ctx)?, requester, operation);
+    Ok(SshPublicKey::verify_any(record.keys_of_holder(requester), statement.as_bytes(), &confirmation.signature)?)
 }
 
 #[cfg(test)]

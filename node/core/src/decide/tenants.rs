@@ -1,6 +1,6 @@
 //! Lists tenants, and reads and changes their policies.
 
-use super::draft::Draft;
+use super::draft::TxnDraft;
 use super::{Decision, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
@@ -29,26 +29,26 @@ pub fn list_tenants(
 ) -> Result<(Vec<Segment>, Option<TenantTag>), InternalError> {
     let (mut names, mut tenant) = (Vec::new(), after);
     while names.len() < limit {
-        let next = txn_ctx.view.all(Some(&RecordKey { table: Table::Key, tenant, tag: [0xff; 32] }), 1).pop();
-        let Some((place, record)) = next.filter(|(place, _)| place.table == Table::Key) else {
+        let next = txn_ctx.view.scan_all(Some(&RecordKey { table: Table::Key, tenant, tag: [0xff; 32] }), 1).pop();
+        let Some((record_key, record)) = next.filter(|(record_key, _)| record_key.table == Table::Key) else {
             return Ok((names, None));
         };
-        names.push(txn_ctx.sealed_records().value::<KeyRecord>(&place, &record)?.name.tenant);
-        tenant = place.tenant;
+        names.push(txn_ctx.sealed_records().decode::<KeyRecord>(&record_key, &record)?.name.tenant);
+        tenant = record_key.tenant;
     }
     Ok((names, Some(tenant)))
 }
 
 pub fn read_tenant(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> Result<TenantPolicy, InternalError> {
-    let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.tenant_record(tenant))?;
+    let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.tenant_record_key(tenant))?;
     Ok(found.map(|(policy, _)| policy).unwrap_or_default())
 }
 
 /// True if the tenant has a policy, or ever had a key or an object.
 pub fn tenant_exists(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> bool {
     let had =
-        |table| txn_ctx.view.members_version(&Collection { table, tenant: txn_ctx.keyring.tenant_tag(tenant) }) > 0;
-    had(Table::Key) || had(Table::Material) || txn_ctx.view.record(&txn_ctx.keyring.tenant_record(tenant)).is_some()
+        |table| txn_ctx.view.collection_version(&Collection { table, tenant: txn_ctx.keyring.tenant_tag(tenant) }) > 0;
+    had(Table::Key) || had(Table::Material) || txn_ctx.view.record(&txn_ctx.keyring.tenant_record_key(tenant)).is_some()
 }
 
 /// 0 removes the quota.
@@ -59,17 +59,17 @@ pub fn set_object_quota(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<TenantPolicy>, Error> {
-    txn_ctx.needs(FeatureLevel::RESTORABLE_OBJECTS)?;
+    txn_ctx.require_feature_level(FeatureLevel::RESTORABLE_OBJECTS)?;
     if most > KEYS_MAX {
         return Err(InvalidRequest::BadField("objects_max", "must be 100,000 at most, or 0 for no quota").into());
     }
-    let (mut draft, mut policy) = (Draft::by(txn_ctx, &permit), read_tenant(txn_ctx, permit.on())?);
+    let (mut draft, mut policy) = (TxnDraft::from_permit(txn_ctx, &permit), read_tenant(txn_ctx, permit.scope())?);
     if most == 0 {
         policy.objects = 0;
     } else if policy.objects_max == 0 {
-        let objects = Collection { table: Table::Material, tenant: txn_ctx.keyring.tenant_tag(permit.on()) };
-        draft.also(Precondition::Members(objects, txn_ctx.view.members_version(&objects)));
-        policy.objects = count(txn_ctx, &objects, most);
+        let objects = Collection { table: Table::Material, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
+        draft.add_precondition(Precondition::Members(objects, txn_ctx.view.collection_version(&objects)));
+        policy.objects = count_records(txn_ctx, &objects, most);
     }
     policy.objects_max = most;
     if policy.objects > most {
@@ -78,23 +78,23 @@ pub fn set_object_quota(
         );
     }
     let bytes = policy.to_bytes();
-    draft.put_sealed(txn_ctx.keyring.tenant_record(permit.on()), &bytes, drbg);
+    draft.put_sealed(txn_ctx.keyring.tenant_record_key(permit.scope()), &bytes, drbg);
     Ok(draft.finish(metadata, &bytes, policy, drbg))
 }
 
 /// Adds `change` to the number of the tenant's objects, if they have a quota. Returns the policy from before.
-pub(super) fn count_object(
+pub(super) fn adjust_object_count(
     txn_ctx: &TxnContext<'_>,
-    draft: &mut Draft<'_, '_>,
+    draft: &mut TxnDraft<'_, '_>,
     tenant: &Segment,
     change: i32,
     drbg: &mut Drbg,
 ) -> Result<TenantPolicy, InternalError> {
-    let (place, policy) = (txn_ctx.keyring.tenant_record(tenant), read_tenant(txn_ctx, tenant)?);
-    draft.rely(&place);
+    let (record_key, policy) = (txn_ctx.keyring.tenant_record_key(tenant), read_tenant(txn_ctx, tenant)?);
+    draft.require_unchanged(&record_key);
     if policy.objects_max > 0 {
         draft.put_sealed(
-            place,
+            record_key,
             &TenantPolicy { objects: policy.objects.saturating_add_signed(change), ..policy }.to_bytes(),
             drbg,
         );
@@ -112,7 +112,7 @@ pub fn update_tenant(
     if req == UpdateTenantRequest::default() {
         return Err(InvalidRequest::BadRequest("rotation_period, destroy_scheduled_duration or keys_max").into());
     }
-    let (mut draft, mut policy) = (Draft::by(txn_ctx, &permit), read_tenant(txn_ctx, permit.on())?);
+    let (mut draft, mut policy) = (TxnDraft::from_permit(txn_ctx, &permit), read_tenant(txn_ctx, permit.scope())?);
     policy.rotation_period_ms = req.rotation_period_ms.unwrap_or(policy.rotation_period_ms);
     policy.destroy_wait_ms = req.destroy_wait_ms.unwrap_or(policy.destroy_wait_ms);
     match req.keys_max {
@@ -120,9 +120,9 @@ pub fn update_tenant(
         Some(0) => (policy.keys_max, policy.keys) = (0, 0),
         Some(most @ 1..=KEYS_MAX) if policy.keys_max > 0 => policy.keys_max = most,
         Some(most @ 1..=KEYS_MAX) => {
-            let keys = Collection { table: Table::Key, tenant: txn_ctx.keyring.tenant_tag(permit.on()) };
-            draft.also(Precondition::Members(keys, txn_ctx.view.members_version(&keys)));
-            (policy.keys_max, policy.keys) = (most, count(txn_ctx, &keys, most));
+            let keys = Collection { table: Table::Key, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
+            draft.add_precondition(Precondition::Members(keys, txn_ctx.view.collection_version(&keys)));
+            (policy.keys_max, policy.keys) = (most, count_records(txn_ctx, &keys, most));
         }
         Some(_) => {
             return Err(InvalidRequest::BadField("keys_max", "must be 100,000 at most, or 0 for no quota").into());
@@ -132,15 +132,15 @@ pub fn update_tenant(
         return Err(InvalidRequest::BadField("keys_max", "is below the number of keys that the tenant has").into());
     }
     let bytes = policy.to_bytes();
-    draft.put_sealed(txn_ctx.keyring.tenant_record(permit.on()), &bytes, drbg);
+    draft.put_sealed(txn_ctx.keyring.tenant_record_key(permit.scope()), &bytes, drbg);
     Ok(draft.finish(metadata, &bytes, policy, drbg))
 }
 
 /// Stops counting soon after `most` is exceeded.
-fn count(txn_ctx: &TxnContext<'_>, keys: &Collection, most: u32) -> u32 {
+fn count_records(txn_ctx: &TxnContext<'_>, keys: &Collection, most: u32) -> u32 {
     let (mut count, mut after) = (0, None);
     while count <= most {
-        let page = txn_ctx.view.members(keys, after, 256);
+        let page = txn_ctx.view.scan_collection(keys, after, 256);
         let Some((last, _)) = page.last() else { break };
         (count, after) = (count + page.len() as u32, Some(last.tag));
     }
@@ -148,19 +148,19 @@ fn count(txn_ctx: &TxnContext<'_>, keys: &Collection, most: u32) -> u32 {
 }
 
 /// Counts a new key against the quota, if there is one, and returns the policy for it.
-pub(super) fn admit_key(
+pub(super) fn charge_key_quota(
     txn_ctx: &TxnContext<'_>,
-    draft: &mut Draft<'_, '_>,
+    draft: &mut TxnDraft<'_, '_>,
     tenant: &Segment,
     drbg: &mut Drbg,
 ) -> Result<TenantPolicy, Error> {
-    let (place, policy) = (txn_ctx.keyring.tenant_record(tenant), read_tenant(txn_ctx, tenant)?);
-    draft.rely(&place);
+    let (record_key, policy) = (txn_ctx.keyring.tenant_record_key(tenant), read_tenant(txn_ctx, tenant)?);
+    draft.require_unchanged(&record_key);
     if policy.keys_max > 0 {
         if policy.keys >= policy.keys_max {
             return Err(InvalidRequest::TooMany("keys in this tenant: raise its quota, keys_max").into());
         }
-        draft.put_sealed(place, &TenantPolicy { keys: policy.keys + 1, ..policy }.to_bytes(), drbg);
+        draft.put_sealed(record_key, &TenantPolicy { keys: policy.keys + 1, ..policy }.to_bytes(), drbg);
     }
     Ok(policy)
 }
@@ -174,15 +174,16 @@ mod tests {
 
     #[test]
     fn each_tenant_with_keys_is_listed_once() {
-        let mut cluster = TestCluster::founded();
+        let mut cluster = TestCluster::new();
         for name in ["a/keys/x", "a/keys/y", "b/keys/x", "c/keys/x", "c/keys/y"] {
-            let (permit, mut luck) = (cluster.permit(format!("tenants/{name}").parse().unwrap()), cluster.luck());
+            let (permit, mut drbg) =
+                (cluster.admin_permit(format!("tenants/{name}").parse().unwrap()), cluster.fork_drbg());
             let req = CreateKeyRequest {
                 algorithm: Algorithm::Aes256Gcm,
                 labels: Default::default(),
                 options: Default::default(),
             };
-            let decided = create_key(&cluster.txn_ctx(), permit, req, TxnMetadata::default(), &mut luck).unwrap();
+            let decided = create_key(&cluster.txn_ctx(), permit, req, TxnMetadata::default(), &mut drbg).unwrap();
             cluster.apply(&decided.txn).unwrap();
         }
         let (first, next) = list_tenants(&cluster.txn_ctx(), TenantTag::default(), 2).unwrap();

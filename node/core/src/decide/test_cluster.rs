@@ -1,24 +1,26 @@
 //! For tests: a cluster in memory. Applies transactions as the ledger does, and makes permits and contexts.
 
 use super::{
-    ClusterInit, ClusterInitTxn, IdempotencyKey, JoinTicketRequest, Joining, Next, TxnContext, TxnMetadata,
-    create_join_ticket, init_cluster, join,
+    ClusterInit, ClusterInitTxn, IdempotencyKey, JoinDecision, JoinTicketRequest, NextRootKey, TxnContext, TxnMetadata,
+    create_join_ticket, init_cluster, redeem_join_ticket,
 };
 use crate::codec::Canonical;
 use crate::config_chain::ConfigChain;
 use crate::crypto::{SigningKey, sha256, sign};
-use crate::custody::key_slot::{Root, SlotKek};
+use crate::custody::key_slot::{RootKey, SlotKek};
 use crate::custody::share::{Share, ShareContext, combine};
 use crate::drbg::{Drbg, Fresh};
 use crate::keyring::Keyring;
 use crate::material::WrappingKeys;
 use crate::member_list::{
-    Countersignature, CustodianKeys, Custodians, Genesis, Member, MemberList, Role, SignedGenesis,
+    Countersignature, CustodianKeys, Custodians, Genesis, Member, MemberList, MemberRole, SignedGenesis,
 };
 use crate::name::{Digest, DiskId, Identity, KeyHash, KeyName, Lineage, NodeId, RequestId};
 use crate::policy::UseSet;
-use crate::policy::{Action, Caller, Cluster, Denied, GrantRecord, KeyGrant, Permit, Rights, SealView, authorize};
-use crate::record::{Collection, Record, RecordKey, Table, Version, View};
+use crate::policy::{
+    Action, Caller, Cluster, DenialReason, GrantRecord, KeyGrant, NodeSealState, Permit, Rights, authorize,
+};
+use crate::record::{Collection, Record, RecordKey, RecordView, Table, Version};
 use crate::sealed_records::SealedRecords;
 use crate::secret::Secret32;
 use crate::state::AppliedState;
@@ -28,14 +30,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The records of the state machine.
 #[derive(Default)]
-pub(crate) struct Records {
+pub(crate) struct MemoryRecords {
     all: BTreeMap<RecordKey, (Version, Option<Vec<u8>>)>,
     members: BTreeMap<Collection, Version>,
-    sequence: Version,
+    revision: Version,
     txn_count: u64,
 }
 
-impl View for Records {
+impl RecordView for MemoryRecords {
     fn record(&self, key: &RecordKey) -> Option<Record> {
         let (version, value) = self.all.get(key)?;
         Some(Record { version: *version, value: value.clone()? })
@@ -43,38 +45,43 @@ impl View for Records {
     fn version(&self, key: &RecordKey) -> Version {
         self.all.get(key).map_or(0, |(version, _)| *version)
     }
-    fn members_version(&self, collection: &Collection) -> Version {
+    fn collection_version(&self, collection: &Collection) -> Version {
         self.members.get(collection).copied().unwrap_or(0)
     }
-    fn members(&self, collection: &Collection, after: Option<[u8; 32]>, limit: usize) -> Vec<(RecordKey, Record)> {
+    fn scan_collection(
+        &self,
+        collection: &Collection,
+        after: Option<[u8; 32]>,
+        limit: usize,
+    ) -> Vec<(RecordKey, Record)> {
         let behind = |key: &RecordKey| after.is_none_or(|tag| key.tag > tag);
         let all = self.all.keys().filter(|key| key.collection() == *collection && behind(key));
         all.filter_map(|key| Some((*key, self.record(key)?))).take(limit).collect()
     }
-    fn all(&self, after: Option<&RecordKey>, limit: usize) -> Vec<(RecordKey, Record)> {
+    fn scan_all(&self, after: Option<&RecordKey>, limit: usize) -> Vec<(RecordKey, Record)> {
         let behind = self.all.keys().filter(|key| after.is_none_or(|after| *key > after));
         behind.filter_map(|key| Some((*key, self.record(key)?))).take(limit).collect()
     }
 }
 
-impl Records {
+impl MemoryRecords {
     /// Records in key order, as they are stored.
-    pub fn standing(&self) -> impl Iterator<Item = (RecordKey, Version, Vec<u8>)> {
+    pub fn live_records(&self) -> impl Iterator<Item = (RecordKey, Version, Vec<u8>)> {
         self.all.iter().filter_map(|(key, (version, value))| Some((*key, *version, value.clone()?)))
     }
 
-    pub fn place(&self, time: UnixMs) -> AppliedState {
-        AppliedState { sequence: self.sequence, txn_count: self.txn_count, time }
+    pub fn applied_state(&self, time: UnixMs) -> AppliedState {
+        AppliedState { revision: self.revision, txn_count: self.txn_count, time }
     }
 
-    fn conflict(&self, txn: &Txn, now: UnixMs) -> Option<Conflict> {
+    fn find_conflict(&self, txn: &Txn, now: UnixMs) -> Option<Conflict> {
         txn.preconditions.iter().find_map(|precondition| match precondition {
             Precondition::Exact(key, version) => {
                 let found = self.version(key);
                 (found != *version).then_some(Conflict::Record(*key, found))
             }
             Precondition::Members(collection, version) => {
-                let found = self.members_version(collection);
+                let found = self.collection_version(collection);
                 (found != *version).then_some(Conflict::Members(*collection, found))
             }
             Precondition::AtLeast(time) => (now < *time).then_some(Conflict::Time(now)),
@@ -84,64 +91,70 @@ impl Records {
     fn write(&mut self, key: RecordKey, value: Option<Vec<u8>>) {
         let there = self.record(&key).is_some();
         if there != value.is_some() {
-            self.members.insert(key.collection(), self.sequence);
+            self.members.insert(key.collection(), self.revision);
         }
-        self.all.insert(key, (self.sequence, value));
+        self.all.insert(key, (self.revision, value));
     }
 }
 
 pub(crate) struct TestCluster {
-    pub records: Records,
+    pub records: MemoryRecords,
     pub keyring: Keyring,
     pub wrapping_keys: WrappingKeys,
     pub lineage: Lineage,
     pub now: UnixMs,
     pub drbg: Drbg,
-    pub found: Vec<super::Dealt>,
+    pub dealt_shares: Vec<super::DealtShare>,
 }
 
 pub(crate) const ADMIN: &str = "spiffe://example.org/claviger/operator/admin";
 pub(crate) const USER: &str = "spiffe://example.org/claviger/service/billing";
 pub(crate) const CUSTODIANS: [&str; 5] = ["alice", "bob", "carol", "dave", "erin"];
 
-pub(crate) fn who(uri: &str) -> Identity {
+pub(crate) fn parse_identity(uri: &str) -> Identity {
     uri.parse().unwrap()
 }
 
-pub(crate) fn custodian(name: &str) -> Identity {
-    who(&format!("spiffe://example.org/claviger/custodian/{name}"))
+pub(crate) fn custodian_identity(name: &str) -> Identity {
+    parse_identity(&format!("spiffe://example.org/claviger/custodian/{name}"))
 }
 
 /// A caller whose certificate key is derived from the URI.
-pub(crate) fn caller(uri: &str) -> Caller {
+pub(crate) fn test_caller(uri: &str) -> Caller {
     Caller::authenticate(&[uri.to_owned()], KeyHash(sha256(&[uri.as_bytes()]).0)).unwrap()
 }
 
-pub(crate) fn name(key: &str) -> KeyName {
+pub(crate) fn acme_key_name(key: &str) -> KeyName {
     format!("tenants/acme/keys/{key}").parse().unwrap()
 }
 
-pub(crate) fn seeded(seed: u8) -> SigningKey {
-    SigningKey::from_seed(Secret32::of(Fresh::drawn([seed; 32])))
+pub(crate) fn signing_key_from_seed(seed: u8) -> SigningKey {
+    SigningKey::from_seed(Secret32::from_fresh(Fresh::from_entropy([seed; 32])))
 }
 
-pub(crate) fn own_key(custodian: &Identity) -> SigningKey {
-    seeded(custodian.name.as_str().len() as u8)
+pub(crate) fn custodian_signing_key(custodian: &Identity) -> SigningKey {
+    signing_key_from_seed(custodian.name.as_str().len() as u8)
 }
 
 /// The next root key, held by node 1 only.
-pub(crate) fn given(root: &Root) -> Next {
-    Next { root: root.copy(), holders: BTreeSet::from([NodeId(1)]) }
+pub(crate) fn next_root_on_node_1(root: &RootKey) -> NextRootKey {
+    NextRootKey { root: root.copy(), holders: BTreeSet::from([NodeId(1)]) }
 }
 
-pub(crate) fn request(number: u8, body: &str) -> TxnMetadata {
-    TxnMetadata { request: Some(IdempotencyKey::new(RequestId([number; 16]), body.as_bytes())), page: None }
+pub(crate) fn request_metadata(number: u8, body: &str) -> TxnMetadata {
+    TxnMetadata { request: Some(IdempotencyKey::new(RequestId([number; 16]), body.as_bytes())), audit_record: None }
 }
 
-fn founding(keyring: &Keyring) -> SignedGenesis {
-    let keys = |name: &&str| CustodianKeys::sworn(custodian(name), format!("age1{name}"), &own_key(&custodian(name)));
-    let node = seeded(1);
-    let member = Member { node: NodeId(1), key: node.public(), disk: DiskId([1; 16]), role: Role::Voter };
+fn test_genesis(keyring: &Keyring) -> SignedGenesis {
+    let keys = |name: &&str| {
+        CustodianKeys::with_signed_duties(
+            custodian_identity(name),
+            format!("age1{name}"),
+            &custodian_signing_key(&custodian_identity(name)),
+        )
+    };
+    let node = signing_key_from_seed(1);
+    let member = Member { node: NodeId(1), key: node.public_key(), disk: DiskId([1; 16]), role: MemberRole::Voter };
     let genesis = Genesis {
         cluster: "paper".parse().unwrap(),
         region: "north".parse().unwrap(),
@@ -150,7 +163,7 @@ fn founding(keyring: &Keyring) -> SignedGenesis {
         threshold: 3,
         custodians: CUSTODIANS.iter().map(keys).collect(),
         txn_public: keyring.txn_key().public,
-        roster: MemberList::first(vec![member]),
+        member_list: MemberList::initial(vec![member]),
     };
     let signature = sign(&node, &genesis.signed_bytes());
     SignedGenesis { genesis, countersignatures: vec![Countersignature { node: NodeId(1), signature }] }
@@ -158,33 +171,34 @@ fn founding(keyring: &Keyring) -> SignedGenesis {
 
 impl TestCluster {
     /// Five custodians with a threshold of three, one administrator, one key user for all keys of `acme`.
-    pub fn founded() -> TestCluster {
-        TestCluster::founded_with(true)
+    pub fn new() -> TestCluster {
+        TestCluster::with_unverified_shares_allowed(true)
     }
 
     /// `unproven`: true if keys may be created before custodians have verified their shares.
-    pub fn founded_with(unproven: bool) -> TestCluster {
-        let mut drbg = Drbg::grow(Fresh::drawn([3; 32]));
+    pub fn with_unverified_shares_allowed(allow_unverified_shares: bool) -> TestCluster {
+        let mut drbg = Drbg::from_seed(Fresh::from_entropy([3; 32]));
         let mut keyring = Keyring::generate(&mut drbg);
-        let founding = founding(&keyring);
-        let lineage = Lineage(sha256(&[&founding.genesis.signed_bytes()]).0);
-        let all = KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::ciphers(true, true) };
+        let signed_genesis = test_genesis(&keyring);
+        let lineage = Lineage(sha256(&[&signed_genesis.genesis.signed_bytes()]).0);
+        let all =
+            KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::from_encrypt_decrypt(true, true) };
         let req = ClusterInit {
-            founding,
-            administrators: vec![who(ADMIN)],
-            grants: vec![GrantRecord { identity: who(USER), grants: vec![all] }],
+            signed_genesis,
+            administrators: vec![parse_identity(ADMIN)],
+            grants: vec![GrantRecord { identity: parse_identity(USER), grants: vec![all] }],
             static_key: None,
-            unproven,
+            allow_unverified_shares,
             approvals: None,
         };
         let ClusterInitTxn { txn, shares } = init_cluster(req, &mut keyring, &mut drbg).unwrap();
-        let mut records = Records { sequence: 1, txn_count: 1, ..Records::default() };
+        let mut records = MemoryRecords { revision: 1, txn_count: 1, ..MemoryRecords::default() };
         txn.puts.iter().for_each(|put| records.write(put.key, Some(put.value.clone())));
         let sealed_records = SealedRecords { keyring: &keyring, lineage };
-        let place = keyring.buckets_record();
-        let sealed = sealed_records.open(&place, &records.record(&place).unwrap()).unwrap();
+        let record_key = keyring.buckets_record_key();
+        let sealed = sealed_records.open(&record_key, &records.record(&record_key).unwrap()).unwrap();
         let wrapping_keys = WrappingKeys::open(sealed.expose(), &keyring, &lineage).unwrap();
-        TestCluster { records, keyring, wrapping_keys, lineage, now: UnixMs(1_000), drbg, found: shares }
+        TestCluster { records, keyring, wrapping_keys, lineage, now: UnixMs(1_000), drbg, dealt_shares: shares }
     }
 
     pub fn txn_ctx(&self) -> TxnContext<'_> {
@@ -192,7 +206,7 @@ impl TestCluster {
         TxnContext {
             view: &self.records,
             keyring: &self.keyring,
-            keyring_version: self.records.version(&RecordKey::only(Table::Keyring)),
+            keyring_version: self.records.version(&RecordKey::singleton(Table::Keyring)),
             wrapping_keys: &self.wrapping_keys,
             lineage: self.lineage,
             txn_count,
@@ -204,53 +218,57 @@ impl TestCluster {
     }
 
     /// The cluster config chain, verified from the lineage alone.
-    pub fn chain(&self) -> ConfigChain {
+    pub fn config_chain(&self) -> ConfigChain {
         let read = |number| {
-            crate::sealed_records::read_open(&self.records, &RecordKey::numbered(Table::ClusterConfig, number)).unwrap()
+            crate::sealed_records::read_clear(&self.records, &RecordKey::from_number(Table::ClusterConfig, number))
+                .unwrap()
         };
-        let links = (0..).map_while(read).map(|(link, _)| link).collect();
-        let founding =
-            crate::sealed_records::read_open(&self.records, &RecordKey::only(Table::Genesis)).unwrap().unwrap().0;
-        ConfigChain::walk(founding, links, super::roster(&self.records).unwrap()).unwrap()
+        let configs = (0..).map_while(read).map(|(signed_config, _)| signed_config).collect();
+        let signed_genesis =
+            crate::sealed_records::read_clear(&self.records, &RecordKey::singleton(Table::Genesis)).unwrap().unwrap().0;
+        ConfigChain::verify_from_genesis(signed_genesis, configs, super::read_member_list(&self.records).unwrap())
+            .unwrap()
     }
 
     /// A separate random generator, so that `self` is not borrowed.
-    pub fn luck(&mut self) -> Drbg {
-        Drbg::grow(self.drbg.fresh())
+    pub fn fork_drbg(&mut self) -> Drbg {
+        Drbg::from_seed(self.drbg.fresh())
     }
 
     pub fn rights(&self, caller: &Caller) -> Rights {
         Rights::read(&self.records, Some(&self.txn_ctx().sealed_records()), caller).unwrap()
     }
 
-    pub fn judged<A: Action>(&self, uri: &str, on: A::On) -> Result<Permit<A>, Denied> {
-        authorize::<A>(&self.rights(&caller(uri)), on, SealView::Open)
+    pub fn try_permit_for<A: Action>(&self, uri: &str, on: A::On) -> Result<Permit<A>, DenialReason> {
+        authorize::<A>(&self.rights(&test_caller(uri)), on, NodeSealState::Open)
     }
 
     /// A permit for the administrator.
-    pub fn permit<A: Action>(&self, on: A::On) -> Permit<A> {
-        self.judged(ADMIN, on).unwrap()
+    pub fn admin_permit<A: Action>(&self, on: A::On) -> Permit<A> {
+        self.try_permit_for(ADMIN, on).unwrap()
     }
 
     /// The key that three of the custodians unlock the slot with.
     pub fn slot_kek(&self, slot: u32) -> SlotKek {
         let (custodians, _): (Custodians, _) =
-            crate::sealed_records::read_open(&self.records, &RecordKey::only(Table::Custodians)).unwrap().unwrap();
-        let context = ShareContext::of(self.lineage, &custodians).unwrap();
-        let brought = |dealt: &super::Dealt| Share::from_payload(dealt.share.to_payload().expose()).unwrap();
-        let three: Vec<Share> = self.found.iter().skip(1).take(3).map(brought).collect();
-        SlotKek::custodians(&combine(&three, &context, &custodians.holders).unwrap(), &context, slot)
+            crate::sealed_records::read_clear(&self.records, &RecordKey::singleton(Table::Custodians))
+                .unwrap()
+                .unwrap();
+        let context = ShareContext::from_custodians(self.lineage, &custodians).unwrap();
+        let brought = |dealt: &super::DealtShare| Share::from_payload(dealt.share.to_payload().expose()).unwrap();
+        let three: Vec<Share> = self.dealt_shares.iter().skip(1).take(3).map(brought).collect();
+        SlotKek::from_unsealing_secret(&combine(&three, &context, &custodians.holders).unwrap(), &context, slot)
     }
 
     /// Applies a transaction as the state machine does, after encoding and decoding it.
     pub fn apply(&mut self, txn: &Txn) -> Result<Version, Conflict> {
         let txn = Txn::from_bytes(&txn.to_bytes()).unwrap();
-        assert!(txn.relies_on_what_it_writes());
+        assert!(txn.has_precondition_for_every_write());
         self.records.txn_count += 1;
-        if let Some(conflict) = self.records.conflict(&txn, self.now) {
+        if let Some(conflict) = self.records.find_conflict(&txn, self.now) {
             return Err(conflict);
         }
-        self.records.sequence += 1;
+        self.records.revision += 1;
         for put in txn.puts {
             let kept = (txn.effect == Effect::Reseal).then(|| self.records.version(&put.key));
             self.records.write(put.key, Some(put.value));
@@ -259,47 +277,48 @@ impl TestCluster {
             }
         }
         txn.deletes.into_iter().for_each(|key| self.records.write(key, None));
-        Ok(self.records.sequence)
+        Ok(self.records.revision)
     }
 
     /// Adds a node as a learner.
-    pub fn grow(&mut self, node: u8) {
-        let (mut luck, permit) = (self.luck(), self.permit(Cluster));
+    pub fn add_learner(&mut self, node: u8) {
+        let (mut drbg, permit) = (self.fork_drbg(), self.admin_permit(Cluster));
         let req = JoinTicketRequest { node: NodeId(node.into()), good_for_ms: 1_000 };
-        let given = create_join_ticket(&self.txn_ctx(), permit, &req, TxnMetadata::default(), &mut luck).unwrap();
+        let given = create_join_ticket(&self.txn_ctx(), permit, &req, TxnMetadata::default(), &mut drbg).unwrap();
         self.apply(&given.txn).unwrap();
-        let (key, disk) = (seeded(node).public(), DiskId([node; 16]));
-        let line = Member { node: req.node, key, disk, role: Role::Learner };
+        let (key, disk) = (signing_key_from_seed(node).public_key(), DiskId([node; 16]));
+        let member = Member { node: req.node, key, disk, role: MemberRole::Learner };
         let secret = given.outcome.secret().unwrap();
-        let Joining::Joins(txn, _) = join(&self.txn_ctx(), &secret, &line, &mut luck).unwrap() else {
+        let JoinDecision::Propose(txn, _) = redeem_join_ticket(&self.txn_ctx(), &secret, &member, &mut drbg).unwrap()
+        else {
             panic!("it is new")
         };
         self.apply(&txn).unwrap();
     }
 
     /// Writes a sealed record without a transaction.
-    pub fn plant(&mut self, key: RecordKey, plaintext: &[u8]) {
+    pub fn put_sealed(&mut self, key: RecordKey, plaintext: &[u8]) {
         let version = self.records.version(&key);
-        let mut luck = self.luck();
-        let put = self.txn_ctx().sealed_records().put(key, version, plaintext, &mut luck);
-        self.records.sequence += 1;
+        let mut drbg = self.fork_drbg();
+        let put = self.txn_ctx().sealed_records().seal_put(key, version, plaintext, &mut drbg);
+        self.records.revision += 1;
         self.records.write(key, Some(put.value));
     }
 
     /// Writes an unencrypted record without a transaction, as an attacker with access to the disk could.
-    pub fn put_open(&mut self, key: RecordKey, value: Vec<u8>) {
-        self.records.sequence += 1;
+    pub fn put_clear(&mut self, key: RecordKey, value: Vec<u8>) {
+        self.records.revision += 1;
         self.records.write(key, Some(value));
     }
 
     pub fn copy_slot(&mut self, from: u32, to: u32) {
-        let place = |number: u32| RecordKey::numbered(Table::Slot, number.into());
-        let value = self.records.record(&place(from)).unwrap().value;
-        self.records.write(place(to), Some(value));
+        let slot_key = |number: u32| RecordKey::from_number(Table::Slot, number.into());
+        let value = self.records.record(&slot_key(from)).unwrap().value;
+        self.records.write(slot_key(to), Some(value));
     }
 
     /// Copies a record to another key, as an attacker with access to the disk could.
-    pub fn move_record(&mut self, from: &RecordKey, to: RecordKey) {
+    pub fn copy_record(&mut self, from: &RecordKey, to: RecordKey) {
         let value = self.records.record(from).unwrap().value;
         self.records.write(to, Some(value));
     }
@@ -312,7 +331,7 @@ impl TestCluster {
         sha256(&[&self.records.all.iter().flat_map(each).collect::<Vec<u8>>()])
     }
 
-    pub fn live(&self, table: Table) -> usize {
+    pub fn count_live_records(&self, table: Table) -> usize {
         let live =
             |(key, (_, value)): &(&RecordKey, &(Version, Option<Vec<u8>>))| key.table == table && value.is_some();
         self.records.all.iter().filter(live).count()

@@ -1,11 +1,14 @@
 //! Tests of keys, roles and sealing, each a sequence of calls.
 
-use super::test_cluster::{ADMIN, CUSTODIANS, TestCluster, USER, caller, custodian, name, request, seeded, who};
+use super::test_cluster::{
+    ADMIN, CUSTODIANS, TestCluster, USER, acme_key_name, custodian_identity, parse_identity, request_metadata,
+    signing_key_from_seed, test_caller,
+};
 use super::*;
-use crate::audit::{AuditLogWriter, Position};
-use crate::ciphertext::{self, Context};
+use crate::audit::{AuditLogPosition, AuditLogWriter};
+use crate::ciphertext::{self, EncryptionContext};
 use crate::codec::Canonical;
-use crate::crypto::{sha256, verify_header};
+use crate::crypto::{sha256, verify_config};
 use crate::custody::key_slot::KeySlot;
 use crate::error::{Error, InvalidRequest};
 use crate::key::{Algorithm, KeyRecord, Labels, VERSIONS_MAX};
@@ -20,69 +23,81 @@ use proptest::prelude::*;
 
 /// Calls of an administrator on the key `invoices`.
 #[derive(Clone, Copy)]
-enum Do {
+enum KeyCall {
     Create,
     Rotate,
     Disable,
     Enable,
-    Lowest(u32),
+    SetMinDecrypt(u32),
 }
 
-fn ask() -> CreateKeyRequest {
+fn aes_key_request() -> CreateKeyRequest {
     CreateKeyRequest { algorithm: Algorithm::Aes256Gcm, labels: Labels::new(), options: Default::default() }
 }
 
-fn lowest(number: u32) -> UpdateKeyRequest {
+fn min_decrypt_request(number: u32) -> UpdateKeyRequest {
     UpdateKeyRequest { min_decrypt: Some(number), ..UpdateKeyRequest::default() }
 }
 
-fn decide(cluster: &mut TestCluster, what: Do, key: &str, metadata: TxnMetadata) -> Result<Decision<KeyRecord>, Error> {
-    let (mut luck, name) = (cluster.luck(), name(key));
-    let (txn_ctx, luck) = (&cluster.txn_ctx(), &mut luck);
-    match what {
-        Do::Create => create_key(txn_ctx, cluster.permit(name), ask(), metadata, luck),
-        Do::Rotate => rotate_key(txn_ctx, cluster.permit(name), metadata, luck),
-        Do::Disable => disable_key(txn_ctx, cluster.permit(name), metadata, luck),
-        Do::Enable => enable_key(txn_ctx, cluster.permit(name), metadata, luck),
-        Do::Lowest(number) => update_key(txn_ctx, cluster.permit(name), lowest(number), metadata, luck),
+fn decide_key_call(
+    cluster: &mut TestCluster,
+    call: KeyCall,
+    key: &str,
+    metadata: TxnMetadata,
+) -> Result<Decision<KeyRecord>, Error> {
+    let (mut drbg, name) = (cluster.fork_drbg(), acme_key_name(key));
+    let (txn_ctx, drbg) = (&cluster.txn_ctx(), &mut drbg);
+    match call {
+        KeyCall::Create => create_key(txn_ctx, cluster.admin_permit(name), aes_key_request(), metadata, drbg),
+        KeyCall::Rotate => rotate_key(txn_ctx, cluster.admin_permit(name), metadata, drbg),
+        KeyCall::Disable => disable_key(txn_ctx, cluster.admin_permit(name), metadata, drbg),
+        KeyCall::Enable => enable_key(txn_ctx, cluster.admin_permit(name), metadata, drbg),
+        KeyCall::SetMinDecrypt(number) => {
+            update_key(txn_ctx, cluster.admin_permit(name), min_decrypt_request(number), metadata, drbg)
+        }
     }
 }
 
-fn act(cluster: &mut TestCluster, what: Do, key: &str, metadata: TxnMetadata) -> Result<(KeyRecord, Version), Error> {
-    let decision = decide(cluster, what, key, metadata)?;
+fn apply_key_call(
+    cluster: &mut TestCluster,
+    call: KeyCall,
+    key: &str,
+    metadata: TxnMetadata,
+) -> Result<(KeyRecord, Version), Error> {
+    let decision = decide_key_call(cluster, call, key, metadata)?;
     let version = cluster.apply(&decision.txn).expect("nobody else writes");
     Ok((decision.outcome, version))
 }
 
-fn make(cluster: &mut TestCluster, key: &str) -> KeyRecord {
-    act(cluster, Do::Create, key, TxnMetadata::default()).unwrap().0
+fn create_test_key(cluster: &mut TestCluster, key: &str) -> KeyRecord {
+    apply_key_call(cluster, KeyCall::Create, key, TxnMetadata::default()).unwrap().0
 }
 
-fn told(what: Do, result: Result<(KeyRecord, Version), Error>) -> String {
-    match (what, result) {
-        (_, Err(why)) => why.to_string(),
-        (Do::Create, Ok(_)) => "created".into(),
-        (Do::Rotate, Ok((key, _))) => format!("rotated to version {}", key.primary),
-        (Do::Disable, Ok(_)) => "disabled".into(),
-        (Do::Enable, Ok(_)) => "enabled".into(),
-        (Do::Lowest(_), Ok((key, _))) => format!("decrypts from version {}", key.min_decrypt),
+fn describe_result(call: KeyCall, result: Result<(KeyRecord, Version), Error>) -> String {
+    match (call, result) {
+        (_, Err(error)) => error.to_string(),
+        (KeyCall::Create, Ok(_)) => "created".into(),
+        (KeyCall::Rotate, Ok((key, _))) => format!("rotated to version {}", key.primary),
+        (KeyCall::Disable, Ok(_)) => "disabled".into(),
+        (KeyCall::Enable, Ok(_)) => "enabled".into(),
+        (KeyCall::SetMinDecrypt(_), Ok((key, _))) => format!("decrypts from version {}", key.min_decrypt),
     }
 }
 
-fn story(commands: &[Do]) -> Vec<String> {
-    let mut cluster = TestCluster::founded();
-    let mut tell = |what: &Do| {
-        let result = act(&mut cluster, *what, "invoices", TxnMetadata::default());
-        told(*what, result)
+fn run_key_calls(commands: &[KeyCall]) -> Vec<String> {
+    let mut cluster = TestCluster::new();
+    let mut tell = |call: &KeyCall| {
+        let result = apply_key_call(&mut cluster, *call, "invoices", TxnMetadata::default());
+        describe_result(*call, result)
     };
     commands.iter().map(&mut tell).collect()
 }
 
 #[test]
-fn a_key_is_created_rotated_stopped_and_started() {
-    use Do::*;
+fn key_is_created_rotated_disabled_and_enabled() {
+    use KeyCall::*;
     assert_eq!(
-        story(&[Rotate, Create, Rotate, Disable, Rotate, Disable, Enable, Rotate, Create]),
+        run_key_calls(&[Rotate, Create, Rotate, Disable, Rotate, Disable, Enable, Rotate, Create]),
         [
             "refused: it does not exist",
             "created",
@@ -98,10 +113,10 @@ fn a_key_is_created_rotated_stopped_and_started() {
 }
 
 #[test]
-fn the_lowest_version_is_one_that_there_is() {
-    use Do::*;
+fn min_decrypt_version_must_exist() {
+    use KeyCall::*;
     assert_eq!(
-        story(&[Create, Rotate, Lowest(0), Lowest(3), Lowest(2), Lowest(1)]),
+        run_key_calls(&[Create, Rotate, SetMinDecrypt(0), SetMinDecrypt(3), SetMinDecrypt(2), SetMinDecrypt(1)]),
         [
             "created",
             "rotated to version 2",
@@ -115,16 +130,16 @@ fn the_lowest_version_is_one_that_there_is() {
 
 #[test]
 fn old_versions_decrypt_after_a_rotation() {
-    let mut cluster = TestCluster::founded();
-    make(&mut cluster, "invoices");
-    act(&mut cluster, Do::Rotate, "invoices", TxnMetadata::default()).unwrap();
+    let mut cluster = TestCluster::new();
+    create_test_key(&mut cluster, "invoices");
+    apply_key_call(&mut cluster, KeyCall::Rotate, "invoices", TxnMetadata::default()).unwrap();
     let txn_ctx = cluster.txn_ctx();
-    let (key, version) = read_key(&txn_ctx, &name("invoices")).unwrap().unwrap();
+    let (key, version) = read_key(&txn_ctx, &acme_key_name("invoices")).unwrap().unwrap();
     assert_eq!((key.primary, version), (2, 3));
-    let context = Context::empty();
+    let context = EncryptionContext::empty();
     for number in [1, 2] {
         let material = read_material(&txn_ctx, &key, number).unwrap();
-        let (salt, nonce) = (crate::drbg::Fresh::drawn([5; 32]), crate::drbg::Fresh::drawn([6; 12]));
+        let (salt, nonce) = (crate::drbg::Fresh::from_entropy([5; 32]), crate::drbg::Fresh::from_entropy([6; 12]));
         let sealed = ciphertext::encrypt(&material, b"a file", &context, salt, nonce).unwrap();
         let sealed = ciphertext::Ciphertext::parse(&sealed).unwrap();
         assert_eq!(ciphertext::decrypt(&material, &sealed, &context).unwrap().expose(), b"a file");
@@ -135,33 +150,39 @@ fn old_versions_decrypt_after_a_rotation() {
 }
 
 #[test]
-fn refuses_more_versions_and_labels_than_there_may_be() {
-    let mut cluster = TestCluster::founded();
-    let mut key = make(&mut cluster, "invoices");
+fn refuses_too_many_versions_or_labels() {
+    let mut cluster = TestCluster::new();
+    let mut key = create_test_key(&mut cluster, "invoices");
     let first = key.versions[0].clone();
     let number = |n: usize| crate::key::KeyVersion { number: n as u32, ..first.clone() };
     key.versions = (1..=VERSIONS_MAX).map(number).collect();
     key.primary = VERSIONS_MAX as u32;
-    cluster.plant(cluster.keyring.key_record(&key.name), &key.to_bytes());
-    let refused = act(&mut cluster, Do::Rotate, "invoices", TxnMetadata::default()).unwrap_err();
-    assert_eq!(refused, InvalidRequest::TooMany(keys::VERSIONS).into());
+    cluster.put_sealed(cluster.keyring.key_record_key(&key.name), &key.to_bytes());
+    let refused = apply_key_call(&mut cluster, KeyCall::Rotate, "invoices", TxnMetadata::default()).unwrap_err();
+    assert_eq!(refused, InvalidRequest::TooMany(keys::VERSION_LIMIT_MESSAGE).into());
     let label = |n: usize| (format!("l{n}").parse::<Segment>().unwrap(), "x".parse().unwrap());
-    let (mut luck, labels) = (cluster.luck(), (0..33).map(label).collect());
-    let many = CreateKeyRequest { labels, ..ask() };
-    let refused =
-        create_key(&cluster.txn_ctx(), cluster.permit(name("b")), many, TxnMetadata::default(), &mut luck).err();
+    let (mut drbg, labels) = (cluster.fork_drbg(), (0..33).map(label).collect());
+    let many = CreateKeyRequest { labels, ..aes_key_request() };
+    let refused = create_key(
+        &cluster.txn_ctx(),
+        cluster.admin_permit(acme_key_name("b")),
+        many,
+        TxnMetadata::default(),
+        &mut drbg,
+    )
+    .err();
     assert_eq!(refused, Some(InvalidRequest::TooManyInRequest("labels").into()));
-    make(&mut cluster, "b");
+    create_test_key(&mut cluster, "b");
 }
 
 #[test]
-fn refuses_an_update_of_a_key_that_moved_on() {
-    let mut cluster = TestCluster::founded();
-    let (_, version) = act(&mut cluster, Do::Create, "invoices", TxnMetadata::default()).unwrap();
+fn refuses_key_update_with_stale_expected_version() {
+    let mut cluster = TestCluster::new();
+    let (_, version) = apply_key_call(&mut cluster, KeyCall::Create, "invoices", TxnMetadata::default()).unwrap();
     let update = |cluster: &mut TestCluster, expected| {
         let labels = Some(Labels::from([("env".parse().unwrap(), "prod".parse().unwrap())]));
-        let (mut luck, req) = (
-            cluster.luck(),
+        let (mut drbg, req) = (
+            cluster.fork_drbg(),
             UpdateKeyRequest {
                 labels,
                 min_decrypt: None,
@@ -171,8 +192,13 @@ fn refuses_an_update_of_a_key_that_moved_on() {
                 next_rotation: None,
             },
         );
-        let decision =
-            update_key(&cluster.txn_ctx(), cluster.permit(name("invoices")), req, TxnMetadata::default(), &mut luck)?;
+        let decision = update_key(
+            &cluster.txn_ctx(),
+            cluster.admin_permit(acme_key_name("invoices")),
+            req,
+            TxnMetadata::default(),
+            &mut drbg,
+        )?;
         Ok::<_, Error>(cluster.apply(&decision.txn).unwrap())
     };
     let before = cluster.fingerprint();
@@ -181,114 +207,122 @@ fn refuses_an_update_of_a_key_that_moved_on() {
     let newer = update(&mut cluster, version).unwrap();
     assert_eq!(update(&mut cluster, version), Err(InvalidRequest::Stale.into()));
     assert_eq!(update(&mut cluster, newer), Ok(newer + 1));
-    let (mut luck, nothing) = (cluster.luck(), UpdateKeyRequest::default());
-    let refused =
-        update_key(&cluster.txn_ctx(), cluster.permit(name("invoices")), nothing, TxnMetadata::default(), &mut luck);
+    let (mut drbg, nothing) = (cluster.fork_drbg(), UpdateKeyRequest::default());
+    let refused = update_key(
+        &cluster.txn_ctx(),
+        cluster.admin_permit(acme_key_name("invoices")),
+        nothing,
+        TxnMetadata::default(),
+        &mut drbg,
+    );
     assert!(matches!(refused, Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))));
 }
 
 #[test]
-fn two_decisions_from_one_view_do_not_both_happen() {
-    let mut cluster = TestCluster::founded();
-    let first = decide(&mut cluster, Do::Create, "invoices", TxnMetadata::default()).unwrap();
-    let second = decide(&mut cluster, Do::Create, "invoices", TxnMetadata::default()).unwrap();
+fn second_decision_from_same_view_conflicts() {
+    let mut cluster = TestCluster::new();
+    let first = decide_key_call(&mut cluster, KeyCall::Create, "invoices", TxnMetadata::default()).unwrap();
+    let second = decide_key_call(&mut cluster, KeyCall::Create, "invoices", TxnMetadata::default()).unwrap();
     let version = cluster.apply(&first.txn).unwrap();
-    let place = cluster.keyring.key_record(&name("invoices"));
-    assert_eq!(cluster.apply(&second.txn), Err(Conflict::Record(place, version)));
-    assert_eq!(cluster.live(Table::Material), 1);
+    let record_key = cluster.keyring.key_record_key(&acme_key_name("invoices"));
+    assert_eq!(cluster.apply(&second.txn), Err(Conflict::Record(record_key, version)));
+    assert_eq!(cluster.count_live_records(Table::Material), 1);
     assert!(matches!(
-        decide(&mut cluster, Do::Create, "invoices", TxnMetadata::default()),
+        decide_key_call(&mut cluster, KeyCall::Create, "invoices", TxnMetadata::default()),
         Err(Error::InvalidRequest(_))
     ));
 }
 
 #[test]
-fn refuses_what_was_decided_by_rights_that_are_gone() {
-    let mut cluster = TestCluster::founded();
-    give(&mut cluster, role(SECOND, &[RoleKind::Administrator])).unwrap();
-    let mut luck = cluster.luck();
-    let leave = cluster.judged::<CreateKey>(SECOND, name("invoices")).unwrap();
-    let late = create_key(&cluster.txn_ctx(), leave, ask(), TxnMetadata::default(), &mut luck).unwrap();
-    let leave = cluster.judged::<CreateKey>(SECOND, name("receipts")).unwrap();
-    let later = create_key(&cluster.txn_ctx(), leave, ask(), TxnMetadata::default(), &mut luck).unwrap();
-    deny(&mut cluster, *caller(SECOND).key_hash()).unwrap();
+fn refuses_txn_decided_with_revoked_rights() {
+    let mut cluster = TestCluster::new();
+    apply_set_role(&mut cluster, make_role(SECOND, &[RoleKind::Administrator])).unwrap();
+    let mut drbg = cluster.fork_drbg();
+    let permit = cluster.try_permit_for::<CreateKey>(SECOND, acme_key_name("invoices")).unwrap();
+    let late = create_key(&cluster.txn_ctx(), permit, aes_key_request(), TxnMetadata::default(), &mut drbg).unwrap();
+    let permit = cluster.try_permit_for::<CreateKey>(SECOND, acme_key_name("receipts")).unwrap();
+    let later = create_key(&cluster.txn_ctx(), permit, aes_key_request(), TxnMetadata::default(), &mut drbg).unwrap();
+    apply_deny_certificate(&mut cluster, *test_caller(SECOND).key_hash()).unwrap();
     assert!(matches!(cluster.apply(&late.txn), Err(Conflict::Record(key, _)) if key.table == Table::Denied));
-    take(&mut cluster, SECOND).unwrap();
+    apply_delete_role(&mut cluster, SECOND).unwrap();
     assert!(cluster.apply(&later.txn).is_err());
-    assert_eq!(cluster.live(Table::Key), 0);
+    assert_eq!(cluster.count_live_records(Table::Key), 0);
 }
 
 #[test]
 fn a_repeated_request_gets_the_same_answer() {
-    let mut cluster = TestCluster::founded();
-    let (key, version) = act(&mut cluster, Do::Create, "invoices", request(1, "create invoices")).unwrap();
-    let first = request(1, "create invoices").request.unwrap();
-    let asked = |cluster: &TestCluster, name, req| replay(&cluster.txn_ctx(), &cluster.permit::<CreateKey>(name), req);
-    let replayed = asked(&cluster, name("invoices"), &first).unwrap().unwrap();
+    let mut cluster = TestCluster::new();
+    let (key, version) =
+        apply_key_call(&mut cluster, KeyCall::Create, "invoices", request_metadata(1, "create invoices")).unwrap();
+    let first = request_metadata(1, "create invoices").request.unwrap();
+    let lookup = |cluster: &TestCluster, name, req| {
+        find_stored_outcome(&cluster.txn_ctx(), &cluster.admin_permit::<CreateKey>(name), req)
+    };
+    let replayed = lookup(&cluster, acme_key_name("invoices"), &first).unwrap().unwrap();
     assert_eq!((KeyRecord::from_bytes(&replayed.outcome), replayed.version), (Ok(key), version));
-    let other = request(1, "create receipts").request.unwrap();
-    assert_eq!(asked(&cluster, name("receipts"), &other), Err(InvalidRequest::RequestReused.into()));
-    let rotate = cluster.permit::<RotateKey>(name("invoices"));
-    assert_eq!(replay(&cluster.txn_ctx(), &rotate, &first), Err(InvalidRequest::RequestReused.into()));
+    let other = request_metadata(1, "create receipts").request.unwrap();
+    assert_eq!(lookup(&cluster, acme_key_name("receipts"), &other), Err(InvalidRequest::RequestReused.into()));
+    let rotate = cluster.admin_permit::<RotateKey>(acme_key_name("invoices"));
+    assert_eq!(find_stored_outcome(&cluster.txn_ctx(), &rotate, &first), Err(InvalidRequest::RequestReused.into()));
     cluster.now = cluster.now.plus_ms(REQUEST_KEPT_MS);
-    assert_eq!(asked(&cluster, name("receipts"), &other), Ok(None));
-    act(&mut cluster, Do::Rotate, "invoices", request(1, "rotate")).unwrap();
-    assert_eq!(cluster.live(Table::Request), 1);
+    assert_eq!(lookup(&cluster, acme_key_name("receipts"), &other), Ok(None));
+    apply_key_call(&mut cluster, KeyCall::Rotate, "invoices", request_metadata(1, "rotate")).unwrap();
+    assert_eq!(cluster.count_live_records(Table::Request), 1);
 }
 
 #[test]
 fn one_request_sent_twice_at_once_happens_once() {
-    let mut cluster = TestCluster::founded();
-    make(&mut cluster, "invoices");
-    let first = decide(&mut cluster, Do::Rotate, "invoices", request(7, "rotate")).unwrap();
-    let second = decide(&mut cluster, Do::Rotate, "invoices", request(7, "rotate")).unwrap();
+    let mut cluster = TestCluster::new();
+    create_test_key(&mut cluster, "invoices");
+    let first = decide_key_call(&mut cluster, KeyCall::Rotate, "invoices", request_metadata(7, "rotate")).unwrap();
+    let second = decide_key_call(&mut cluster, KeyCall::Rotate, "invoices", request_metadata(7, "rotate")).unwrap();
     assert!(cluster.apply(&first.txn).is_ok() && cluster.apply(&second.txn).is_err());
-    assert_eq!(read_key(&cluster.txn_ctx(), &name("invoices")).unwrap().unwrap().0.primary, 2);
+    assert_eq!(read_key(&cluster.txn_ctx(), &acme_key_name("invoices")).unwrap().unwrap().0.primary, 2);
 }
 
 #[test]
 fn requests_are_forgotten_after_a_day() {
-    let mut cluster = TestCluster::founded();
+    let mut cluster = TestCluster::new();
     for n in 0..3 {
-        act(&mut cluster, Do::Create, &format!("k{n}"), request(n, "create")).unwrap();
+        apply_key_call(&mut cluster, KeyCall::Create, &format!("k{n}"), request_metadata(n, "create")).unwrap();
     }
-    assert_eq!(expired_requests(&cluster.txn_ctx(), None, 100), (Vec::new(), None));
+    assert_eq!(find_expired_requests(&cluster.txn_ctx(), None, 100), (Vec::new(), None));
     cluster.now = cluster.now.plus_ms(REQUEST_KEPT_MS);
-    let ((expired, next), mut luck) = (expired_requests(&cluster.txn_ctx(), None, 2), cluster.luck());
-    cluster.apply(&delete_requests(&cluster.txn_ctx(), &expired, &mut luck).unwrap()).unwrap();
-    assert_eq!(cluster.live(Table::Request), 1);
-    assert!(delete_requests(&cluster.txn_ctx(), &expired, &mut luck).is_none());
-    let (last, end) = expired_requests(&cluster.txn_ctx(), next, 2);
+    let ((expired, next), mut drbg) = (find_expired_requests(&cluster.txn_ctx(), None, 2), cluster.fork_drbg());
+    cluster.apply(&delete_requests(&cluster.txn_ctx(), &expired, &mut drbg).unwrap()).unwrap();
+    assert_eq!(cluster.count_live_records(Table::Request), 1);
+    assert!(delete_requests(&cluster.txn_ctx(), &expired, &mut drbg).is_none());
+    let (last, end) = find_expired_requests(&cluster.txn_ctx(), next, 2);
     assert_eq!((last.len(), end), (1, None));
 }
 
 #[test]
-fn the_page_travels_sealed_in_the_transaction() {
-    let mut cluster = TestCluster::founded();
-    let metadata = TxnMetadata { page: Some(b"a page without its outcome".to_vec()), request: None };
-    let decision = decide(&mut cluster, Do::Create, "invoices", metadata).unwrap();
+fn audit_record_is_encrypted_in_transaction() {
+    let mut cluster = TestCluster::new();
+    let metadata = TxnMetadata { audit_record: Some(b"a page without its outcome".to_vec()), request: None };
+    let decision = decide_key_call(&mut cluster, KeyCall::Create, "invoices", metadata).unwrap();
     let clear = |put: &crate::txn::Put| put.value.windows(6).any(|w| w == b"a page");
     assert!(!decision.txn.puts.iter().any(clear));
     cluster.apply(&decision.txn).unwrap();
-    let pages = stored_audit_records(&cluster.txn_ctx(), None, 10).unwrap();
-    assert_eq!(pages.len(), 1);
-    assert_eq!(pages[0].1, b"a page without its outcome");
-    assert!(stored_audit_records(&cluster.txn_ctx(), Some(pages[0].0.tag), 10).unwrap().is_empty());
+    let records = stored_audit_records(&cluster.txn_ctx(), None, 10).unwrap();
+    assert_eq!(records.len(), 1);
+    assert_eq!(records[0].1, b"a page without its outcome");
+    assert!(stored_audit_records(&cluster.txn_ctx(), Some(records[0].0.tag), 10).unwrap().is_empty());
 }
 
 #[test]
 fn lists_show_a_key_user_only_what_is_granted() {
-    let mut cluster = TestCluster::founded();
-    ["a", "b", "c"].iter().for_each(|key| drop(make(&mut cluster, key)));
+    let mut cluster = TestCluster::new();
+    ["a", "b", "c"].iter().for_each(|key| drop(create_test_key(&mut cluster, key)));
     let only = KeyGrant {
         tenant: "acme".parse().unwrap(),
         key: Some("b".parse().unwrap()),
-        uses: UseSet::ciphers(false, true),
+        uses: UseSet::from_encrypt_decrypt(false, true),
     };
-    let kinds = RoleSet::of(&[RoleKind::KeyUser]);
-    give(&mut cluster, Role { identity: who(SECOND), kinds, grants: vec![only] }).unwrap();
+    let kinds = RoleSet::from_kinds(&[RoleKind::KeyUser]);
+    apply_set_role(&mut cluster, CallerRoles { identity: parse_identity(SECOND), kinds, grants: vec![only] }).unwrap();
     let names = |uri: &str| {
-        let permit = cluster.judged::<ListKeys>(uri, "acme".parse().unwrap()).unwrap();
+        let permit = cluster.try_permit_for::<ListKeys>(uri, "acme".parse().unwrap()).unwrap();
         let (mut names, mut after) = (Vec::new(), None);
         loop {
             let page = list_keys(&cluster.txn_ctx(), &permit, after, 2).unwrap();
@@ -300,71 +334,94 @@ fn lists_show_a_key_user_only_what_is_granted() {
             }
         }
     };
-    assert_eq!((names(ADMIN), names(USER), names(SECOND)), (v(&["a", "b", "c"]), v(&["a", "b", "c"]), v(&["b"])));
-    assert!(cluster.judged::<ListKeys>(SECOND, "other".parse().unwrap()).is_err());
+    assert_eq!(
+        (names(ADMIN), names(USER), names(SECOND)),
+        (to_strings(&["a", "b", "c"]), to_strings(&["a", "b", "c"]), to_strings(&["b"]))
+    );
+    assert!(cluster.try_permit_for::<ListKeys>(SECOND, "other".parse().unwrap()).is_err());
 }
 
 #[test]
 fn refuses_records_that_were_moved_or_changed() {
-    let mut cluster = TestCluster::founded();
-    let key = make(&mut cluster, "invoices");
-    make(&mut cluster, "receipts");
-    let (from, to) = (cluster.keyring.key_record(&name("receipts")), cluster.keyring.key_record(&key.name));
-    cluster.move_record(&from, to);
+    let mut cluster = TestCluster::new();
+    let key = create_test_key(&mut cluster, "invoices");
+    create_test_key(&mut cluster, "receipts");
+    let (from, to) =
+        (cluster.keyring.key_record_key(&acme_key_name("receipts")), cluster.keyring.key_record_key(&key.name));
+    cluster.copy_record(&from, to);
     assert!(read_key(&cluster.txn_ctx(), &key.name).is_err());
-    assert!(matches!(decide(&mut cluster, Do::Rotate, "invoices", TxnMetadata::default()), Err(Error::Internal(_))));
-    let grant = cluster.keyring.grant_record(&who(USER));
-    cluster.plant(grant, b"no grant");
-    assert!(Rights::read(&cluster.records, Some(&cluster.txn_ctx().sealed_records()), &caller(USER)).is_err());
-    let admin = RoleBinding::key(&who(ADMIN));
-    cluster.move_record(&admin, RoleBinding::key(&who(SECOND)));
-    assert!(Rights::read(&cluster.records, None, &caller(SECOND)).is_err());
+    assert!(matches!(
+        decide_key_call(&mut cluster, KeyCall::Rotate, "invoices", TxnMetadata::default()),
+        Err(Error::Internal(_))
+    ));
+    let grant = cluster.keyring.grant_record_key(&parse_identity(USER));
+    cluster.put_sealed(grant, b"no grant");
+    assert!(Rights::read(&cluster.records, Some(&cluster.txn_ctx().sealed_records()), &test_caller(USER)).is_err());
+    let admin = RoleBinding::record_key(&parse_identity(ADMIN));
+    cluster.copy_record(&admin, RoleBinding::record_key(&parse_identity(SECOND)));
+    assert!(Rights::read(&cluster.records, None, &test_caller(SECOND)).is_err());
 }
 
 const SECOND: &str = "spiffe://example.org/claviger/operator/second";
 
-fn v(words: &[&str]) -> Vec<String> {
+fn to_strings(words: &[&str]) -> Vec<String> {
     words.iter().map(ToString::to_string).collect()
 }
 
-fn role(uri: &str, kinds: &[RoleKind]) -> Role {
-    Role { identity: who(uri), kinds: RoleSet::of(kinds), grants: Vec::new() }
+fn make_role(uri: &str, kinds: &[RoleKind]) -> CallerRoles {
+    CallerRoles { identity: parse_identity(uri), kinds: RoleSet::from_kinds(kinds), grants: Vec::new() }
 }
 
-fn give(cluster: &mut TestCluster, role: Role) -> Result<Version, Error> {
-    let mut luck = cluster.luck();
-    let decision = set_role(&cluster.txn_ctx(), cluster.permit(Cluster), role, TxnMetadata::default(), &mut luck)?;
+fn apply_set_role(cluster: &mut TestCluster, role: CallerRoles) -> Result<Version, Error> {
+    let mut drbg = cluster.fork_drbg();
+    let decision =
+        set_role(&cluster.txn_ctx(), cluster.admin_permit(Cluster), role, TxnMetadata::default(), &mut drbg)?;
     Ok(cluster.apply(&decision.txn).unwrap())
 }
 
-fn take(cluster: &mut TestCluster, uri: &str) -> Result<Version, Error> {
-    let mut luck = cluster.luck();
-    let decision =
-        delete_role(&cluster.txn_ctx(), cluster.permit(Cluster), &who(uri), TxnMetadata::default(), &mut luck)?;
+fn apply_delete_role(cluster: &mut TestCluster, uri: &str) -> Result<Version, Error> {
+    let mut drbg = cluster.fork_drbg();
+    let decision = delete_role(
+        &cluster.txn_ctx(),
+        cluster.admin_permit(Cluster),
+        &parse_identity(uri),
+        TxnMetadata::default(),
+        &mut drbg,
+    )?;
     Ok(cluster.apply(&decision.txn).unwrap())
 }
 
-fn deny(cluster: &mut TestCluster, key_hash: KeyHash) -> Result<Version, Error> {
-    let mut luck = cluster.luck();
-    let decision =
-        deny_certificate(&cluster.txn_ctx(), cluster.permit(Cluster), key_hash, TxnMetadata::default(), &mut luck)?;
+fn apply_deny_certificate(cluster: &mut TestCluster, key_hash: KeyHash) -> Result<Version, Error> {
+    let mut drbg = cluster.fork_drbg();
+    let decision = deny_certificate(
+        &cluster.txn_ctx(),
+        cluster.admin_permit(Cluster),
+        key_hash,
+        TxnMetadata::default(),
+        &mut drbg,
+    )?;
     Ok(cluster.apply(&decision.txn).unwrap())
 }
 
-fn allow(cluster: &mut TestCluster, key_hash: KeyHash) -> Result<Version, Error> {
-    let mut luck = cluster.luck();
-    let decision =
-        allow_certificate(&cluster.txn_ctx(), cluster.permit(Cluster), key_hash, TxnMetadata::default(), &mut luck)?;
+fn apply_allow_certificate(cluster: &mut TestCluster, key_hash: KeyHash) -> Result<Version, Error> {
+    let mut drbg = cluster.fork_drbg();
+    let decision = allow_certificate(
+        &cluster.txn_ctx(),
+        cluster.admin_permit(Cluster),
+        key_hash,
+        TxnMetadata::default(),
+        &mut drbg,
+    )?;
     Ok(cluster.apply(&decision.txn).unwrap())
 }
 
 #[test]
-fn roles_are_given_read_listed_and_taken() {
-    let mut cluster = TestCluster::founded();
-    let version = give(&mut cluster, role(SECOND, &[RoleKind::Auditor, RoleKind::Operator])).unwrap();
-    let (read, at) = read_role(&cluster.txn_ctx(), &who(SECOND)).unwrap().unwrap();
-    assert_eq!((read, at), (role(SECOND, &[RoleKind::Operator, RoleKind::Auditor]), version));
-    assert!(read_role(&cluster.txn_ctx(), &who(USER)).unwrap().unwrap().0.kinds.has(RoleKind::KeyUser));
+fn roles_are_set_read_listed_and_deleted() {
+    let mut cluster = TestCluster::new();
+    let version = apply_set_role(&mut cluster, make_role(SECOND, &[RoleKind::Auditor, RoleKind::Operator])).unwrap();
+    let (read, at) = read_role(&cluster.txn_ctx(), &parse_identity(SECOND)).unwrap().unwrap();
+    assert_eq!((read, at), (make_role(SECOND, &[RoleKind::Operator, RoleKind::Auditor]), version));
+    assert!(read_role(&cluster.txn_ctx(), &parse_identity(USER)).unwrap().unwrap().0.kinds.contains(RoleKind::KeyUser));
     let (mut seen, mut after, mut pages) = (Vec::new(), None, 0);
     loop {
         let page = list_roles(&cluster.txn_ctx(), after, 3).unwrap();
@@ -376,35 +433,36 @@ fn roles_are_given_read_listed_and_taken() {
         }
     }
     seen.sort();
-    let mut all: Vec<String> = CUSTODIANS.iter().map(|name| custodian(name).to_string()).collect();
-    all.extend(v(&[ADMIN, SECOND, USER]));
+    let mut all: Vec<String> = CUSTODIANS.iter().map(|name| custodian_identity(name).to_string()).collect();
+    all.extend(to_strings(&[ADMIN, SECOND, USER]));
     all.sort();
     assert_eq!((seen, pages), (all, 4));
-    take(&mut cluster, SECOND).unwrap();
-    assert_eq!(read_role(&cluster.txn_ctx(), &who(SECOND)), Ok(None));
-    assert_eq!(take(&mut cluster, SECOND), Err(InvalidRequest::NotFound.into()));
+    apply_delete_role(&mut cluster, SECOND).unwrap();
+    assert_eq!(read_role(&cluster.txn_ctx(), &parse_identity(SECOND)), Ok(None));
+    assert_eq!(apply_delete_role(&mut cluster, SECOND), Err(InvalidRequest::NotFound.into()));
 }
 
 #[test]
-fn a_role_replaces_the_one_before() {
-    let mut cluster = TestCluster::founded();
-    give(&mut cluster, role(USER, &[RoleKind::Auditor])).unwrap();
-    assert_eq!(cluster.live(Table::Grant), 0);
-    assert!(cluster.judged::<Encrypt>(USER, name("invoices")).is_err());
-    let kinds = RoleSet::of(&[RoleKind::KeyUser]);
-    let grants = vec![KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::ciphers(true, false) }];
-    give(&mut cluster, Role { identity: who(USER), kinds, grants }).unwrap();
-    assert!(cluster.judged::<Encrypt>(USER, name("invoices")).is_ok());
-    assert!(cluster.judged::<Decrypt>(USER, name("invoices")).is_err());
-    assert!(cluster.judged::<TailAudit>(USER, Cluster).is_err());
+fn set_role_replaces_previous_roles() {
+    let mut cluster = TestCluster::new();
+    apply_set_role(&mut cluster, make_role(USER, &[RoleKind::Auditor])).unwrap();
+    assert_eq!(cluster.count_live_records(Table::Grant), 0);
+    assert!(cluster.try_permit_for::<Encrypt>(USER, acme_key_name("invoices")).is_err());
+    let kinds = RoleSet::from_kinds(&[RoleKind::KeyUser]);
+    let grants =
+        vec![KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::from_encrypt_decrypt(true, false) }];
+    apply_set_role(&mut cluster, CallerRoles { identity: parse_identity(USER), kinds, grants }).unwrap();
+    assert!(cluster.try_permit_for::<Encrypt>(USER, acme_key_name("invoices")).is_ok());
+    assert!(cluster.try_permit_for::<Decrypt>(USER, acme_key_name("invoices")).is_err());
+    assert!(cluster.try_permit_for::<TailAudit>(USER, Cluster).is_err());
 }
 
 #[test]
 fn refuses_roles_that_contradict_themselves() {
-    let mut cluster = TestCluster::founded();
-    let grant = KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::ciphers(true, true) };
-    let with = |kinds: &[RoleKind], grants: Vec<KeyGrant>| Role { grants, ..role(SECOND, kinds) };
-    let useless = KeyGrant { uses: UseSet::ciphers(false, false), ..grant.clone() };
+    let mut cluster = TestCluster::new();
+    let grant = KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::from_encrypt_decrypt(true, true) };
+    let with = |kinds: &[RoleKind], grants: Vec<KeyGrant>| CallerRoles { grants, ..make_role(SECOND, kinds) };
+    let useless = KeyGrant { uses: UseSet::from_encrypt_decrypt(false, false), ..grant.clone() };
     let before = cluster.fingerprint();
     for bad in [
         with(&[], vec![]),
@@ -413,171 +471,189 @@ fn refuses_roles_that_contradict_themselves() {
         with(&[RoleKind::KeyUser], vec![useless]),
         with(&[RoleKind::KeyUser], vec![grant.clone(), grant.clone()]),
     ] {
-        assert!(matches!(give(&mut cluster, bad), Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))));
+        assert!(matches!(apply_set_role(&mut cluster, bad), Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))));
     }
     let both = with(&[RoleKind::KeyUser, RoleKind::Administrator], vec![grant.clone()]);
-    assert_eq!(give(&mut cluster, both), Err(InvalidRequest::RolesExclude.into()));
+    assert_eq!(apply_set_role(&mut cluster, both), Err(InvalidRequest::RolesExclude.into()));
     let key = |n: usize| KeyGrant { key: Some(format!("k{n}").parse().unwrap()), ..grant.clone() };
     let many = with(&[RoleKind::KeyUser], (0..=GRANTS_MAX).map(key).collect());
-    assert_eq!(give(&mut cluster, many), Err(InvalidRequest::TooManyInRequest("keys of one key user").into()));
+    assert_eq!(
+        apply_set_role(&mut cluster, many),
+        Err(InvalidRequest::TooManyInRequest("keys of one key user").into())
+    );
     assert_eq!(cluster.fingerprint(), before);
-    give(&mut cluster, with(&[RoleKind::KeyUser], (0..GRANTS_MAX).map(key).collect())).unwrap();
+    apply_set_role(&mut cluster, with(&[RoleKind::KeyUser], (0..GRANTS_MAX).map(key).collect())).unwrap();
 }
 
 #[test]
 fn refuses_to_lose_the_last_administrator() {
-    let mut cluster = TestCluster::founded();
-    assert_eq!(take(&mut cluster, ADMIN), Err(InvalidRequest::LastAdministrator.into()));
-    assert_eq!(give(&mut cluster, role(ADMIN, &[RoleKind::Auditor])), Err(InvalidRequest::LastAdministrator.into()));
-    give(&mut cluster, role(SECOND, &[RoleKind::Administrator])).unwrap();
+    let mut cluster = TestCluster::new();
+    assert_eq!(apply_delete_role(&mut cluster, ADMIN), Err(InvalidRequest::LastAdministrator.into()));
+    assert_eq!(
+        apply_set_role(&mut cluster, make_role(ADMIN, &[RoleKind::Auditor])),
+        Err(InvalidRequest::LastAdministrator.into())
+    );
+    apply_set_role(&mut cluster, make_role(SECOND, &[RoleKind::Administrator])).unwrap();
     // Both administrators remove themselves at the same time: each relies on the other.
-    let mut luck = cluster.luck();
-    let one = delete_role(&cluster.txn_ctx(), cluster.permit(Cluster), &who(ADMIN), TxnMetadata::default(), &mut luck)
-        .unwrap();
-    let leave = cluster.judged::<DeleteRole>(SECOND, Cluster).unwrap();
-    let two = delete_role(&cluster.txn_ctx(), leave, &who(SECOND), TxnMetadata::default(), &mut luck).unwrap();
+    let mut drbg = cluster.fork_drbg();
+    let one = delete_role(
+        &cluster.txn_ctx(),
+        cluster.admin_permit(Cluster),
+        &parse_identity(ADMIN),
+        TxnMetadata::default(),
+        &mut drbg,
+    )
+    .unwrap();
+    let permit = cluster.try_permit_for::<DeleteRole>(SECOND, Cluster).unwrap();
+    let two =
+        delete_role(&cluster.txn_ctx(), permit, &parse_identity(SECOND), TxnMetadata::default(), &mut drbg).unwrap();
     assert!(cluster.apply(&one.txn).is_ok());
     assert!(cluster.apply(&two.txn).is_err());
-    assert!(cluster.judged::<SetRole>(SECOND, Cluster).is_ok());
+    assert!(cluster.try_permit_for::<SetRole>(SECOND, Cluster).is_ok());
 }
 
 #[test]
-fn refuses_to_lose_the_custodians_who_could_open() {
-    let mut cluster = TestCluster::founded();
-    let [first, second] = [0, 1].map(|n| custodian(CUSTODIANS[n]).to_string());
-    take(&mut cluster, &first).unwrap();
+fn refuses_to_leave_too_few_custodians() {
+    let mut cluster = TestCluster::new();
+    let [first, second] = [0, 1].map(|n| custodian_identity(CUSTODIANS[n]).to_string());
+    apply_delete_role(&mut cluster, &first).unwrap();
     // The threshold is three: with three custodians left, the next loss would be final.
-    assert_eq!(take(&mut cluster, &second), Err(InvalidRequest::TooFewCustodians.into()));
-    let auditor = give(&mut cluster, role(&second, &[RoleKind::Auditor]));
+    assert_eq!(apply_delete_role(&mut cluster, &second), Err(InvalidRequest::TooFewCustodians.into()));
+    let auditor = apply_set_role(&mut cluster, make_role(&second, &[RoleKind::Auditor]));
     assert_eq!(auditor, Err(InvalidRequest::TooFewCustodians.into()));
-    give(&mut cluster, role(&second, &[RoleKind::Auditor, RoleKind::Custodian])).unwrap();
-    give(&mut cluster, role(&first, &[RoleKind::Custodian])).unwrap();
-    take(&mut cluster, &second).unwrap();
+    apply_set_role(&mut cluster, make_role(&second, &[RoleKind::Auditor, RoleKind::Custodian])).unwrap();
+    apply_set_role(&mut cluster, make_role(&first, &[RoleKind::Custodian])).unwrap();
+    apply_delete_role(&mut cluster, &second).unwrap();
 }
 
 #[test]
 fn a_denied_certificate_may_do_nothing_until_it_is_allowed() {
-    let mut cluster = TestCluster::founded();
-    let hash = *caller(USER).key_hash();
-    deny(&mut cluster, hash).unwrap();
-    deny(&mut cluster, hash).unwrap();
+    let mut cluster = TestCluster::new();
+    let hash = *test_caller(USER).key_hash();
+    apply_deny_certificate(&mut cluster, hash).unwrap();
+    apply_deny_certificate(&mut cluster, hash).unwrap();
     assert_eq!(list_denied(&cluster.records).unwrap().iter().map(|one| one.key_hash).collect::<Vec<_>>(), [hash]);
-    assert_eq!(cluster.judged::<Encrypt>(USER, name("a")).err(), Some(Denied::Certificate));
-    assert_eq!(cluster.judged::<GetSealStatus>(USER, Cluster).err(), Some(Denied::Certificate));
-    allow(&mut cluster, hash).unwrap();
-    assert!(cluster.judged::<Encrypt>(USER, name("a")).is_ok());
-    assert_eq!(allow(&mut cluster, hash), Err(InvalidRequest::NotFound.into()));
-    let own = *caller(ADMIN).key_hash();
-    assert_eq!(deny(&mut cluster, own), Err(InvalidRequest::OwnCertificate.into()));
+    assert_eq!(cluster.try_permit_for::<Encrypt>(USER, acme_key_name("a")).err(), Some(DenialReason::Certificate));
+    assert_eq!(cluster.try_permit_for::<GetSealStatus>(USER, Cluster).err(), Some(DenialReason::Certificate));
+    apply_allow_certificate(&mut cluster, hash).unwrap();
+    assert!(cluster.try_permit_for::<Encrypt>(USER, acme_key_name("a")).is_ok());
+    assert_eq!(apply_allow_certificate(&mut cluster, hash), Err(InvalidRequest::NotFound.into()));
+    let own = *test_caller(ADMIN).key_hash();
+    assert_eq!(apply_deny_certificate(&mut cluster, own), Err(InvalidRequest::OwnCertificate.into()));
 }
 
 #[test]
-fn sealing_all_adds_a_signed_link() {
-    let mut cluster = TestCluster::founded();
+fn seal_all_appends_signed_config() {
+    let mut cluster = TestCluster::new();
     for epoch in 1..=5 {
-        let (before, _) = newest_header(&cluster.records).unwrap().unwrap();
-        let mut luck = cluster.luck();
+        let (before, _) = newest_config(&cluster.records).unwrap().unwrap();
+        let mut drbg = cluster.fork_drbg();
         let decision =
-            seal_all(&cluster.txn_ctx(), cluster.permit(Cluster), request(epoch as u8, ""), &mut luck).unwrap();
+            seal_all(&cluster.txn_ctx(), cluster.admin_permit(Cluster), request_metadata(epoch as u8, ""), &mut drbg)
+                .unwrap();
         let version = cluster.apply(&decision.txn).unwrap();
-        let (link, at) = newest_header(&cluster.records).unwrap().unwrap();
-        assert_eq!((link.header.seal_epoch, link.header.number, at), (epoch, epoch, version));
-        assert_eq!((decision.outcome, link.header.previous), (epoch, sha256(&[&before.to_bytes()])));
-        assert!(verify_header(&link, &before.header.txn_key.public));
+        let (signed_config, at) = newest_config(&cluster.records).unwrap().unwrap();
+        assert_eq!((signed_config.config.seal_epoch, signed_config.config.number, at), (epoch, epoch, version));
+        assert_eq!((decision.outcome, signed_config.config.previous), (epoch, sha256(&[&before.to_bytes()])));
+        assert!(verify_config(&signed_config, &before.config.txn_key.public));
     }
 }
 
 #[test]
-fn two_seals_at_once_are_one_link() {
-    let mut cluster = TestCluster::founded();
-    let mut luck = cluster.luck();
-    let one = seal_all(&cluster.txn_ctx(), cluster.permit(Cluster), TxnMetadata::default(), &mut luck).unwrap();
-    let two = seal_all(&cluster.txn_ctx(), cluster.permit(Cluster), TxnMetadata::default(), &mut luck).unwrap();
+fn only_one_of_two_concurrent_seals_is_accepted() {
+    let mut cluster = TestCluster::new();
+    let mut drbg = cluster.fork_drbg();
+    let one = seal_all(&cluster.txn_ctx(), cluster.admin_permit(Cluster), TxnMetadata::default(), &mut drbg).unwrap();
+    let two = seal_all(&cluster.txn_ctx(), cluster.admin_permit(Cluster), TxnMetadata::default(), &mut drbg).unwrap();
     assert!(cluster.apply(&one.txn).is_ok() && cluster.apply(&two.txn).is_err());
 }
 
 #[test]
-fn what_an_init_writes_opens_with_three_shares() {
-    let cluster = TestCluster::founded();
-    let founding: SignedGenesis = open(&cluster, RecordKey::only(Table::Genesis));
-    let custodians: Custodians = open(&cluster, RecordKey::only(Table::Custodians));
-    let slot: KeySlot = open(&cluster, RecordKey::numbered(Table::Slot, 1));
-    let (link, _) = newest_header(&cluster.records).unwrap().unwrap();
-    let header = &link.header;
-    assert!(verify_header(&link, &founding.genesis.txn_public));
-    assert_eq!(header.slots, crate::custody::key_slot::slots_digest(std::slice::from_ref(&slot)));
-    assert_eq!(header.custodians, sha256(&[&custodians.to_bytes()]));
-    for dealt in &cluster.found {
-        assert_eq!(dealt.holder.identity, custodian(CUSTODIANS[usize::from(dealt.share.index()) - 1]));
+fn initialized_cluster_opens_with_three_shares() {
+    let cluster = TestCluster::new();
+    let signed_genesis: SignedGenesis = read_clear_record(&cluster, RecordKey::singleton(Table::Genesis));
+    let custodians: Custodians = read_clear_record(&cluster, RecordKey::singleton(Table::Custodians));
+    let slot: KeySlot = read_clear_record(&cluster, RecordKey::from_number(Table::Slot, 1));
+    let (signed_config, _) = newest_config(&cluster.records).unwrap().unwrap();
+    let config = &signed_config.config;
+    assert!(verify_config(&signed_config, &signed_genesis.genesis.txn_public));
+    assert_eq!(config.slots, crate::custody::key_slot::slots_digest(std::slice::from_ref(&slot)));
+    assert_eq!(config.custodians, sha256(&[&custodians.to_bytes()]));
+    for dealt in &cluster.dealt_shares {
+        assert_eq!(dealt.holder.identity, custodian_identity(CUSTODIANS[usize::from(dealt.share.index()) - 1]));
     }
     let slot_kek = cluster.slot_kek(slot.number);
-    let root = slot.unlock(&slot_kek, &cluster.lineage, &header.root_commitment).unwrap();
-    let sealed = crate::record::View::record(&cluster.records, &RecordKey::only(Table::Keyring)).unwrap().value;
-    assert_eq!(header.keyring, sha256(&[&sealed]));
+    let root = slot.unlock(&slot_kek, &cluster.lineage, &config.root_commitment).unwrap();
+    let sealed =
+        crate::record::RecordView::record(&cluster.records, &RecordKey::singleton(Table::Keyring)).unwrap().value;
+    assert_eq!(config.keyring, sha256(&[&sealed]));
     let keyring = Keyring::open(&root, &cluster.lineage, &sealed).unwrap();
     assert_eq!(keyring.slots()[0].public, slot.public);
-    assert_eq!(keyring.txn_key(), header.txn_key);
+    assert_eq!(keyring.txn_key(), config.txn_key);
 }
 
-fn open<T: Canonical>(cluster: &TestCluster, key: RecordKey) -> T {
-    crate::sealed_records::read_open(&cluster.records, &key).unwrap().unwrap().0
+fn read_clear_record<T: Canonical>(cluster: &TestCluster, key: RecordKey) -> T {
+    crate::sealed_records::read_clear(&cluster.records, &key).unwrap().unwrap().0
 }
 
 #[test]
-fn an_init_relies_on_nothing_having_been_there() {
-    let mut drbg = crate::drbg::Drbg::grow(crate::drbg::Fresh::drawn([4; 32]));
-    let cluster = TestCluster::founded();
-    let mut founding: SignedGenesis = open(&cluster, RecordKey::only(Table::Genesis));
-    founding.genesis.custodians.clear();
-    founding.genesis.threshold = 0;
-    let file = || Some(crate::secret::Secret32::of(crate::drbg::Fresh::drawn([8; 32])));
-    let init = |founding: &SignedGenesis, administrators: Vec<_>, static_key| ClusterInit {
-        founding: founding.clone(),
+fn init_validates_request_and_requires_empty_state() {
+    let mut drbg = crate::drbg::Drbg::from_seed(crate::drbg::Fresh::from_entropy([4; 32]));
+    let cluster = TestCluster::new();
+    let mut signed_genesis: SignedGenesis = read_clear_record(&cluster, RecordKey::singleton(Table::Genesis));
+    signed_genesis.genesis.custodians.clear();
+    signed_genesis.genesis.threshold = 0;
+    let file = || Some(crate::secret::Secret32::from_fresh(crate::drbg::Fresh::from_entropy([8; 32])));
+    let init = |signed_genesis: &SignedGenesis, administrators: Vec<_>, static_key| ClusterInit {
+        signed_genesis: signed_genesis.clone(),
         administrators,
         grants: Vec::new(),
         static_key,
-        unproven: false,
+        allow_unverified_shares: false,
         approvals: None,
     };
     let mut other = Keyring::generate(&mut drbg);
     assert!(matches!(
-        init_cluster(init(&founding, vec![who(ADMIN)], file()), &mut other, &mut drbg),
+        init_cluster(init(&signed_genesis, vec![parse_identity(ADMIN)], file()), &mut other, &mut drbg),
         Err(Error::Internal(_))
     ));
-    founding.genesis.txn_public = other.txn_key().public;
-    for bad in [init(&founding, vec![], file()), init(&founding, vec![who(ADMIN)], None)] {
+    signed_genesis.genesis.txn_public = other.txn_key().public;
+    for bad in [init(&signed_genesis, vec![], file()), init(&signed_genesis, vec![parse_identity(ADMIN)], None)] {
         assert!(matches!(
             init_cluster(bad, &mut other, &mut drbg),
             Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))
         ));
     }
-    let done = init_cluster(init(&founding, vec![who(ADMIN)], file()), &mut other, &mut drbg).unwrap();
+    let done = init_cluster(init(&signed_genesis, vec![parse_identity(ADMIN)], file()), &mut other, &mut drbg).unwrap();
     assert!(done.shares.is_empty() && done.txn.effect == Effect::Init);
     assert!(done.txn.preconditions.iter().all(|r| matches!(r, Precondition::Exact(_, 0))));
     assert!(!done.txn.puts.iter().any(|put| put.key.table == Table::Custodians));
 }
 
 #[test]
-fn an_audit_head_replaces_the_one_before_and_ends_closed_pages() {
-    let mut cluster = TestCluster::founded();
-    let metadata = TxnMetadata { page: Some(b"a page".to_vec()), request: None };
-    act(&mut cluster, Do::Create, "invoices", metadata).unwrap();
+fn audit_head_replaces_previous_head_and_deletes_closed_records() {
+    let mut cluster = TestCluster::new();
+    let metadata = TxnMetadata { audit_record: Some(b"a page".to_vec()), request: None };
+    apply_key_call(&mut cluster, KeyCall::Create, "invoices", metadata).unwrap();
     let closed = [stored_audit_records(&cluster.txn_ctx(), None, 10).unwrap()[0].0];
-    let at = Position::first(crate::name::NodeId(1), Some(cluster.lineage));
-    let book = AuditLogWriter::begin(at, &mut Vec::new());
-    let head = book.sign(&seeded(1), cluster.now, &mut Vec::new());
+    let at = AuditLogPosition::first(crate::name::NodeId(1), Some(cluster.lineage));
+    let writer = AuditLogWriter::begin_file(at, &mut Vec::new());
+    let head = writer.append_signed_head(&signing_key_from_seed(1), cluster.now, &mut Vec::new());
     for _ in 0..2 {
-        let mut luck = cluster.luck();
-        let txn = audit_head(&cluster.txn_ctx(), Some(&head), &closed, &mut luck);
+        let mut drbg = cluster.fork_drbg();
+        let txn = store_audit_head(&cluster.txn_ctx(), Some(&head), &closed, &mut drbg);
         cluster.apply(&txn).unwrap();
     }
-    assert_eq!(open::<crate::audit::SignedHead>(&cluster, RecordKey::numbered(Table::AuditHead, 1)), head);
-    assert_eq!(cluster.live(Table::Page), 0);
+    assert_eq!(
+        read_clear_record::<crate::audit::SignedHead>(&cluster, RecordKey::from_number(Table::AuditHead, 1)),
+        head
+    );
+    assert_eq!(cluster.count_live_records(Table::AuditRecord), 0);
 }
 
 proptest! {
     #[test]
-    fn no_bytes_make_the_readers_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn request_and_cursor_decoders_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(record) = RequestRecord::from_bytes(&bytes) {
             prop_assert_eq!(record.to_bytes(), bytes.clone());
         }
@@ -587,7 +663,7 @@ proptest! {
     }
 
     #[test]
-    fn a_request_is_read_as_written(hash: [u8; 32], expires: u64, outcome in proptest::collection::vec(any::<u8>(), 0..99)) {
+    fn request_record_round_trips(hash: [u8; 32], expires: u64, outcome in proptest::collection::vec(any::<u8>(), 0..99)) {
         let (hash, expires) = (crate::name::Digest(hash), crate::time::UnixMs(expires));
         let record = RequestRecord { operation: Operation::SetRole, hash, expires, outcome };
         let bytes = record.to_bytes();
@@ -598,13 +674,13 @@ proptest! {
 
 #[test]
 fn an_unreadable_key_record_does_not_hide_the_other_keys_from_the_schedule() {
-    let mut cluster = TestCluster::founded();
+    let mut cluster = TestCluster::new();
     for key in ["a", "b", "c"] {
-        let created = decide(&mut cluster, Do::Create, key, TxnMetadata::default()).unwrap();
+        let created = decide_key_call(&mut cluster, KeyCall::Create, key, TxnMetadata::default()).unwrap();
         cluster.apply(&created.txn).unwrap();
     }
-    let (first, _) = keys_after(&cluster.txn_ctx(), None, 1).swap_remove(0);
-    cluster.plant(first, b"no key");
-    let readable: Vec<bool> = keys_after(&cluster.txn_ctx(), None, 10).iter().map(|(_, key)| key.is_ok()).collect();
+    let (first, _) = scan_keys(&cluster.txn_ctx(), None, 1).swap_remove(0);
+    cluster.put_sealed(first, b"no key");
+    let readable: Vec<bool> = scan_keys(&cluster.txn_ctx(), None, 10).iter().map(|(_, key)| key.is_ok()).collect();
     assert_eq!(readable, [false, true, true]);
 }

@@ -12,17 +12,17 @@ const FORMAT: u16 = 1;
 pub struct LastUse(BTreeMap<u32, u32>);
 
 impl LastUse {
-    pub fn day(time: UnixMs) -> u32 {
+    pub fn day_number(time: UnixMs) -> u32 {
         (time.0 / DAY_MS).try_into().unwrap_or(u32::MAX)
     }
 
     /// The start of the day on which this version was last used.
-    pub fn of(&self, version: u32) -> Option<UnixMs> {
+    pub fn last_used_day(&self, version: u32) -> Option<UnixMs> {
         self.0.get(&version).map(|day| UnixMs(u64::from(*day) * DAY_MS))
     }
 
     /// True if the record has changed. Above the limit, it forgets the version that was not used for longest.
-    pub fn note(&mut self, version: u32, day: u32) -> bool {
+    pub fn record_use(&mut self, version: u32, day: u32) -> bool {
         if self.0.get(&version).is_some_and(|known| *known >= day) {
             return false;
         }

@@ -50,7 +50,7 @@ pub struct KeyPolicy {
     pub protected: bool,
     /// Never changes, so that an administrator cannot shorten it.
     pub destroy_wait_ms: u64,
-    pub rotation: Option<Rotation>,
+    pub rotation: Option<RotationSchedule>,
 }
 
 impl Default for KeyPolicy {
@@ -60,33 +60,33 @@ impl Default for KeyPolicy {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rotation {
+pub struct RotationSchedule {
     pub period_ms: u64,
     pub next: UnixMs,
 }
 
-impl Rotation {
+impl RotationSchedule {
     /// None for a period of 0.
-    pub fn starting(at: UnixMs, period_ms: u64) -> Option<Rotation> {
-        (period_ms > 0).then_some(Rotation { period_ms, next: at.plus_ms(period_ms) })
+    pub fn starting_at(at: UnixMs, period_ms: u64) -> Option<RotationSchedule> {
+        (period_ms > 0).then_some(RotationSchedule { period_ms, next: at.plus_ms(period_ms) })
     }
 }
 
 impl KeyRecord {
     /// A key that cannot encrypt is never due, because a new version would undo an administrator's decision.
     pub fn is_rotation_due(&self, now: UnixMs) -> bool {
-        self.policy.rotation.is_some_and(|rotation| rotation.next <= now) && self.encrypting().is_ok()
+        self.policy.rotation.is_some_and(|rotation| rotation.next <= now) && self.version_for_encryption().is_ok()
     }
 
     /// True if the newest version was dated by a clock that ran ahead, so that the next rotation is more than a period
     /// away.
-    pub fn is_rotation_too_far(&self, now: UnixMs) -> bool {
+    pub fn is_rotation_too_far_ahead(&self, now: UnixMs) -> bool {
         let latest = now.plus_ms(CLOCKS_APART_MS_MAX);
         self.versions.last().is_some_and(|newest| newest.created > latest)
             && self.policy.rotation.is_some_and(|rotation| rotation.next.since_ms(latest) > rotation.period_ms)
     }
 
-    pub fn due_for_destruction(&self, now: UnixMs) -> impl Iterator<Item = &KeyVersion> {
+    pub fn versions_due_for_destruction(&self, now: UnixMs) -> impl Iterator<Item = &KeyVersion> {
         self.versions
             .iter()
             .filter(move |version| matches!(version.state, VersionState::DestroyScheduled(at) if at <= now))
@@ -122,11 +122,11 @@ impl Canonical for KeyPolicy {
     }
 }
 
-impl Canonical for Rotation {
+impl Canonical for RotationSchedule {
     fn write(&self, w: &mut Writer) {
         w.u64(self.period_ms).u64(self.next.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Rotation { period_ms: r.u64()?, next: UnixMs::read(r)? })
+        Ok(RotationSchedule { period_ms: r.u64()?, next: UnixMs::read(r)? })
     }
 }

@@ -2,14 +2,14 @@
 //! one of its RPCs has no rule.
 
 use super::operation::Operation;
-use super::permit::Denied;
-use super::role::{RoleKind, Use};
+use super::permit::DenialReason;
+use super::role::{GrantUse, RoleKind};
 use Operation::*;
 use RoleKind::{Administrator, Auditor, Custodian, Operator};
 
 /// The state of the node that was called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SealView {
+pub enum NodeSealState {
     Uninitialized,
     /// The cluster is initialized, but this node's keys are not in memory.
     Sealed,
@@ -17,7 +17,7 @@ pub enum SealView {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum AllowedCallers {
     /// Every holder of a trusted certificate that is not denied.
     Anyone,
     /// The identities that the node's configuration names as founders. Roles do not count.
@@ -29,20 +29,20 @@ pub enum Who {
     /// Callers with one of these roles, and key users for keys in their grants, whatever use those allow.
     ClusterRolesAndKeyUsers(&'static [RoleKind]),
     /// Key users whose grants allow this use of the key. Never administrators, whatever other roles they have.
-    Users(Use),
+    Users(GrantUse),
     /// Key users with any grant; each item of the call is then authorized as a call of its own. Never administrators.
     KeyUsers,
     /// Administrators, and key users with the right to manage the key.
     KeyManagers,
     /// Key users with this right to the objects of the tenant. Never administrators.
-    ObjectUsers(Use),
+    ObjectUsers(GrantUse),
     /// Administrators, auditors, and key users with any right to the objects of the tenant.
     ObjectReaders,
 }
 
 /// The seal states in which a call is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum When {
+enum AllowedStates {
     Always,
     Uninitialized,
     Initialized,
@@ -50,157 +50,183 @@ enum When {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Rule {
+pub struct AccessRule {
     pub operation: Operation,
-    pub who: Who,
-    when: When,
+    pub callers: AllowedCallers,
+    states: AllowedStates,
 }
 
-const fn rule(operation: Operation, when: When, who: Who) -> Rule {
-    Rule { operation, who, when }
+const fn new_rule(operation: Operation, states: AllowedStates, callers: AllowedCallers) -> AccessRule {
+    AccessRule { operation, callers, states }
 }
 
-const ADMINISTRATOR: Who = Who::ClusterRoles(&[Administrator]);
-const READER: Who = Who::ClusterRoles(&[Administrator, Auditor]);
-const CEREMONY: Who = Who::ClusterRoles(&[Operator, Custodian, Administrator]);
+const ADMINISTRATOR: AllowedCallers = AllowedCallers::ClusterRoles(&[Administrator]);
+const READER: AllowedCallers = AllowedCallers::ClusterRoles(&[Administrator, Auditor]);
+const CEREMONY: AllowedCallers = AllowedCallers::ClusterRoles(&[Operator, Custodian, Administrator]);
 
 /// One rule for each call.
-pub const MATRIX: &[Rule] = &[
-    rule(GetSealStatus, When::Always, Who::Anyone),
-    rule(GetClusterStatus, When::Always, Who::Anyone),
-    rule(Initialize, When::Uninitialized, Who::Founders),
-    rule(AbandonInitialize, When::Uninitialized, Who::Founders),
-    rule(BeginUnseal, When::Initialized, CEREMONY),
-    rule(GetCeremony, When::Initialized, CEREMONY),
-    rule(OfferShare, When::Initialized, Who::ClusterRoles(&[Custodian])),
+pub const MATRIX: &[AccessRule] = &[
+    new_rule(GetSealStatus, AllowedStates::Always, AllowedCallers::Anyone),
+    new_rule(GetClusterStatus, AllowedStates::Always, AllowedCallers::Anyone),
+    new_rule(Initialize, AllowedStates::Uninitialized, AllowedCallers::Founders),
+    new_rule(AbandonInitialize, AllowedStates::Uninitialized, AllowedCallers::Founders),
+    new_rule(BeginUnseal, AllowedStates::Initialized, CEREMONY),
+    new_rule(GetCeremony, AllowedStates::Initialized, CEREMONY),
+    new_rule(OfferShare, AllowedStates::Initialized, AllowedCallers::ClusterRoles(&[Custodian])),
     // If most voters are lost, there is no quorum to read roles from. The custodians' signatures decide instead.
-    rule(BeginRecovery, When::Always, Who::ClusterRolesAndFounders(&[Operator, Custodian, Administrator])),
+    new_rule(
+        BeginRecovery,
+        AllowedStates::Always,
+        AllowedCallers::ClusterRolesAndFounders(&[Operator, Custodian, Administrator]),
+    ),
     // Signing needs a share, so no role is needed. A node that was restored from a snapshot has no record of its
     // custodians.
-    rule(GetRecovery, When::Always, Who::Anyone),
-    rule(ConsentToRecovery, When::Always, Who::Anyone),
-    rule(RestoreSnapshot, When::Uninitialized, Who::Founders),
-    rule(SealNode, When::Initialized, CEREMONY),
-    rule(SealAll, When::Open, CEREMONY),
-    rule(RotateRoot, When::Open, ADMINISTRATOR),
-    rule(BeginResharing, When::Open, ADMINISTRATOR),
+    new_rule(GetRecovery, AllowedStates::Always, AllowedCallers::Anyone),
+    new_rule(ConsentToRecovery, AllowedStates::Always, AllowedCallers::Anyone),
+    new_rule(RestoreSnapshot, AllowedStates::Uninitialized, AllowedCallers::Founders),
+    new_rule(SealNode, AllowedStates::Initialized, CEREMONY),
+    new_rule(SealAll, AllowedStates::Open, CEREMONY),
+    new_rule(RotateRoot, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(BeginResharing, AllowedStates::Open, ADMINISTRATOR),
     // A future holder of a share has no role yet. Signing needs a share, so no role is needed.
-    rule(GetResharing, When::Open, Who::Anyone),
-    rule(ConsentToResharing, When::Open, Who::Anyone),
-    rule(AddSlot, When::Open, ADMINISTRATOR),
+    new_rule(GetResharing, AllowedStates::Open, AllowedCallers::Anyone),
+    new_rule(ConsentToResharing, AllowedStates::Open, AllowedCallers::Anyone),
+    new_rule(AddSlot, AllowedStates::Open, ADMINISTRATOR),
     // The list of slots is no secret, and people who unseal a cluster need it while it is sealed.
-    rule(ListSlots, When::Initialized, Who::ClusterRoles(&[Administrator, Auditor, Operator, Custodian])),
-    rule(RemoveSlot, When::Open, ADMINISTRATOR),
-    rule(RequireSlots, When::Open, ADMINISTRATOR),
-    rule(RotateBarrier, When::Open, ADMINISTRATOR),
-    rule(ListShares, When::Initialized, Who::ClusterRoles(&[Administrator, Auditor, Operator, Custodian])),
+    new_rule(
+        ListSlots,
+        AllowedStates::Initialized,
+        AllowedCallers::ClusterRoles(&[Administrator, Auditor, Operator, Custodian]),
+    ),
+    new_rule(RemoveSlot, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(RequireSlots, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(RotateBarrier, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(
+        ListShares,
+        AllowedStates::Initialized,
+        AllowedCallers::ClusterRoles(&[Administrator, Auditor, Operator, Custodian]),
+    ),
     // Transcripts name the custodians who unsealed the cluster, with their signatures. They can be read while it is
     // sealed, too.
-    rule(ListTranscripts, When::Initialized, Who::ClusterRoles(&[Administrator, Auditor, Operator, Custodian])),
-    rule(ProveShare, When::Open, Who::ClusterRoles(&[Custodian])),
-    rule(TransferLeader, When::Open, Who::ClusterRoles(&[Operator, Administrator])),
-    rule(CreateJoinTicket, When::Open, ADMINISTRATOR),
-    rule(SetMemberRole, When::Open, ADMINISTRATOR),
-    rule(RetireMember, When::Open, ADMINISTRATOR),
+    new_rule(
+        ListTranscripts,
+        AllowedStates::Initialized,
+        AllowedCallers::ClusterRoles(&[Administrator, Auditor, Operator, Custodian]),
+    ),
+    new_rule(ProveShare, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Custodian])),
+    new_rule(TransferLeader, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Operator, Administrator])),
+    new_rule(CreateJoinTicket, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(SetMemberRole, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(RetireMember, AllowedStates::Open, ADMINISTRATOR),
     // A snapshot holds only ciphertext, and can be saved while the cluster is sealed. Auditors may: a backup program
     // should not need a role that can seal.
-    rule(SaveSnapshot, When::Initialized, Who::ClusterRoles(&[Operator, Administrator, Auditor])),
-    rule(CreateKey, When::Open, Who::KeyManagers),
-    rule(UpdateKey, When::Open, Who::KeyManagers),
+    new_rule(
+        SaveSnapshot,
+        AllowedStates::Initialized,
+        AllowedCallers::ClusterRoles(&[Operator, Administrator, Auditor]),
+    ),
+    new_rule(CreateKey, AllowedStates::Open, AllowedCallers::KeyManagers),
+    new_rule(UpdateKey, AllowedStates::Open, AllowedCallers::KeyManagers),
     // A program that manages a key must not enable a key that an administrator has disabled.
-    rule(EnableKey, When::Open, ADMINISTRATOR),
-    rule(DisableKey, When::Open, Who::KeyManagers),
-    rule(RotateKey, When::Open, Who::KeyManagers),
-    rule(PrepareKeyVersion, When::Open, Who::KeyManagers),
-    rule(EnableKeyVersion, When::Open, ADMINISTRATOR),
-    rule(DisableKeyVersion, When::Open, Who::KeyManagers),
-    rule(DestroyKeyVersion, When::Open, Who::KeyManagers),
-    rule(RestoreKeyVersion, When::Open, ADMINISTRATOR),
-    rule(ImportKey, When::Open, ADMINISTRATOR),
-    rule(ExportKeyVersion, When::Open, ADMINISTRATOR),
-    rule(UpdateTenant, When::Open, ADMINISTRATOR),
-    rule(ListTenants, When::Open, READER),
-    rule(GetTenant, When::Open, READER),
-    rule(GetPublicKey, When::Open, Who::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
-    rule(GetPublicKeySet, When::Open, Who::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
-    rule(GetKey, When::Open, Who::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
-    rule(ListKeys, When::Open, Who::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
-    rule(Encrypt, When::Open, Who::Users(Use::Encrypt)),
-    rule(Decrypt, When::Open, Who::Users(Use::Decrypt)),
+    new_rule(EnableKey, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(DisableKey, AllowedStates::Open, AllowedCallers::KeyManagers),
+    new_rule(RotateKey, AllowedStates::Open, AllowedCallers::KeyManagers),
+    new_rule(PrepareKeyVersion, AllowedStates::Open, AllowedCallers::KeyManagers),
+    new_rule(EnableKeyVersion, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(DisableKeyVersion, AllowedStates::Open, AllowedCallers::KeyManagers),
+    new_rule(DestroyKeyVersion, AllowedStates::Open, AllowedCallers::KeyManagers),
+    new_rule(RestoreKeyVersion, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(ImportKey, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(ExportKeyVersion, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(UpdateTenant, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(ListTenants, AllowedStates::Open, READER),
+    new_rule(GetTenant, AllowedStates::Open, READER),
+    new_rule(GetPublicKey, AllowedStates::Open, AllowedCallers::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
+    new_rule(GetPublicKeySet, AllowedStates::Open, AllowedCallers::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
+    new_rule(GetKey, AllowedStates::Open, AllowedCallers::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
+    new_rule(ListKeys, AllowedStates::Open, AllowedCallers::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
+    new_rule(Encrypt, AllowedStates::Open, AllowedCallers::Users(GrantUse::Encrypt)),
+    new_rule(Decrypt, AllowedStates::Open, AllowedCallers::Users(GrantUse::Decrypt)),
     // For the key that encrypted. For the new key, the caller also needs the right to `Encrypt`.
-    rule(ReEncrypt, When::Open, Who::Users(Use::Decrypt)),
-    rule(BatchEncrypt, When::Open, Who::KeyUsers),
-    rule(BatchDecrypt, When::Open, Who::KeyUsers),
-    rule(BatchReEncrypt, When::Open, Who::KeyUsers),
-    rule(Pipeline, When::Open, Who::KeyUsers),
-    rule(EncryptStream, When::Open, Who::Users(Use::Encrypt)),
-    rule(DecryptStream, When::Open, Who::Users(Use::Decrypt)),
-    rule(GenerateDataKey, When::Open, Who::Users(Use::Encrypt)),
-    rule(GenerateRandomBytes, When::Open, Who::KeyUsers),
-    rule(GenerateMessageKey, When::Open, Who::Users(Use::Encrypt)),
-    rule(GenerateFileKey, When::Open, Who::Users(Use::Encrypt)),
-    rule(OpenMessageKey, When::Open, Who::Users(Use::Decrypt)),
-    rule(Sign, When::Open, Who::Users(Use::Sign)),
-    rule(SignVersion, When::Open, Who::Users(Use::Sign)),
-    rule(Verify, When::Open, Who::Users(Use::Verify)),
-    rule(Decapsulate, When::Open, Who::Users(Use::Decrypt)),
-    rule(CreateObject, When::Open, Who::ObjectUsers(Use::CreateObjects)),
-    rule(RegisterObject, When::Open, Who::ObjectUsers(Use::CreateObjects)),
-    rule(UpdateObject, When::Open, Who::ObjectUsers(Use::CreateObjects)),
-    rule(ActivateObject, When::Open, Who::ObjectUsers(Use::CreateObjects)),
-    rule(RevokeObject, When::Open, Who::ObjectUsers(Use::DestroyObjects)),
-    rule(DestroyObject, When::Open, Who::ObjectUsers(Use::DestroyObjects)),
-    rule(RestoreObject, When::Open, ADMINISTRATOR),
-    rule(ListRestorableObjects, When::Open, READER),
-    rule(SetObjectQuota, When::Open, ADMINISTRATOR),
-    rule(GetObject, When::Open, Who::ObjectReaders),
-    rule(ListObjects, When::Open, Who::ObjectReaders),
-    rule(ExportObject, When::Open, Who::ObjectUsers(Use::ExportObjects)),
-    rule(EncryptRaw, When::Open, Who::ObjectUsers(Use::UseObjects)),
-    rule(DecryptRaw, When::Open, Who::ObjectUsers(Use::UseObjects)),
-    rule(MacRaw, When::Open, Who::ObjectUsers(Use::UseObjects)),
-    rule(SetRole, When::Open, ADMINISTRATOR),
-    rule(DeleteRole, When::Open, ADMINISTRATOR),
-    rule(DenyCertificate, When::Open, ADMINISTRATOR),
-    rule(AllowCertificate, When::Open, ADMINISTRATOR),
-    rule(GetRole, When::Open, READER),
-    rule(ListRoles, When::Open, READER),
-    rule(ListDeniedCertificates, When::Open, READER),
-    rule(ListApprovals, When::Open, Who::ClusterRoles(&[Administrator, Auditor, Custodian])),
+    new_rule(ReEncrypt, AllowedStates::Open, AllowedCallers::Users(GrantUse::Decrypt)),
+    new_rule(BatchEncrypt, AllowedStates::Open, AllowedCallers::KeyUsers),
+    new_rule(BatchDecrypt, AllowedStates::Open, AllowedCallers::KeyUsers),
+    new_rule(BatchReEncrypt, AllowedStates::Open, AllowedCallers::KeyUsers),
+    new_rule(Pipeline, AllowedStates::Open, AllowedCallers::KeyUsers),
+    new_rule(EncryptStream, AllowedStates::Open, AllowedCallers::Users(GrantUse::Encrypt)),
+    new_rule(DecryptStream, AllowedStates::Open, AllowedCallers::Users(GrantUse::Decrypt)),
+    new_rule(GenerateDataKey, AllowedStates::Open, AllowedCallers::Users(GrantUse::Encrypt)),
+    new_rule(GenerateRandomBytes, AllowedStates::Open, AllowedCallers::KeyUsers),
+    new_rule(GenerateMessageKey, AllowedStates::Open, AllowedCallers::Users(GrantUse::Encrypt)),
+    new_rule(GenerateFileKey, AllowedStates::Open, AllowedCallers::Users(GrantUse::Encrypt)),
+    new_rule(OpenMessageKey, AllowedStates::Open, AllowedCallers::Users(GrantUse::Decrypt)),
+    new_rule(Sign, AllowedStates::Open, AllowedCallers::Users(GrantUse::Sign)),
+    new_rule(SignVersion, AllowedStates::Open, AllowedCallers::Users(GrantUse::Sign)),
+    new_rule(Verify, AllowedStates::Open, AllowedCallers::Users(GrantUse::Verify)),
+    new_rule(Decapsulate, AllowedStates::Open, AllowedCallers::Users(GrantUse::Decrypt)),
+    new_rule(CreateObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::CreateObjects)),
+    new_rule(RegisterObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::CreateObjects)),
+    new_rule(UpdateObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::CreateObjects)),
+    new_rule(ActivateObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::CreateObjects)),
+    new_rule(RevokeObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::DestroyObjects)),
+    new_rule(DestroyObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::DestroyObjects)),
+    new_rule(RestoreObject, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(ListRestorableObjects, AllowedStates::Open, READER),
+    new_rule(SetObjectQuota, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(GetObject, AllowedStates::Open, AllowedCallers::ObjectReaders),
+    new_rule(ListObjects, AllowedStates::Open, AllowedCallers::ObjectReaders),
+    new_rule(ExportObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::ExportObjects)),
+    new_rule(EncryptRaw, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::UseObjects)),
+    new_rule(DecryptRaw, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::UseObjects)),
+    new_rule(MacRaw, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::UseObjects)),
+    new_rule(SetRole, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(DeleteRole, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(DenyCertificate, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(AllowCertificate, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(GetRole, AllowedStates::Open, READER),
+    new_rule(ListRoles, AllowedStates::Open, READER),
+    new_rule(ListDeniedCertificates, AllowedStates::Open, READER),
+    new_rule(ListApprovals, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Administrator, Auditor, Custodian])),
     // Stops an operation, so it never needs approvals.
-    rule(WithdrawRequest, When::Open, Who::ClusterRoles(&[Administrator, Custodian])),
+    new_rule(WithdrawRequest, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Administrator, Custodian])),
     // A caller cannot approve their own request: `approve_request` checks that.
-    rule(ApproveRequest, When::Open, Who::ClusterRoles(&[Custodian])),
-    rule(SetApprovalPolicy, When::Open, ADMINISTRATOR),
-    rule(ListSecurityKeys, When::Open, READER),
-    rule(AddSecurityKey, When::Open, ADMINISTRATOR),
-    rule(RemoveSecurityKey, When::Open, ADMINISTRATOR),
-    rule(ReplaceSecurityKeys, When::Open, ADMINISTRATOR),
-    rule(SetSecurityKeyPolicy, When::Open, ADMINISTRATOR),
-    rule(TailAudit, When::Open, READER),
-    rule(GetAuditHead, When::Open, READER),
+    new_rule(ApproveRequest, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Custodian])),
+    new_rule(SetApprovalPolicy, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(ListSecurityKeys, AllowedStates::Open, READER),
+    new_rule(AddSecurityKey, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(RemoveSecurityKey, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(ReplaceSecurityKeys, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(SetSecurityKeyPolicy, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(TailAudit, AllowedStates::Open, READER),
+    new_rule(GetAuditHead, AllowedStates::Open, READER),
 ];
 
-impl Rule {
-    pub fn of(operation: Operation) -> Option<&'static Rule> {
+impl AccessRule {
+    pub fn for_operation(operation: Operation) -> Option<&'static AccessRule> {
         MATRIX.iter().find(|rule| rule.operation == operation)
     }
 
     /// Refuses a call that a node in this seal state does not answer. The `Authorizer` checks this before it waits for
     /// a read index.
-    pub fn answered(&self, seal: SealView) -> Result<(), Denied> {
-        match (self.when, seal) {
-            (When::Always, SealView::Uninitialized | SealView::Sealed | SealView::Open) => Ok(()),
-            (When::Uninitialized, SealView::Uninitialized) => Ok(()),
-            (When::Uninitialized, SealView::Sealed | SealView::Open) => Err(Denied::Initialized),
-            (When::Initialized | When::Open, SealView::Uninitialized) => Err(Denied::NotInitialized),
-            (When::Initialized, SealView::Sealed | SealView::Open) => Ok(()),
-            (When::Open, SealView::Sealed) => Err(Denied::Sealed),
-            (When::Open, SealView::Open) => Ok(()),
+    pub fn check_seal_state(&self, seal: NodeSealState) -> Result<(), DenialReason> {
+        match (self.states, seal) {
+            (AllowedStates::Always, NodeSealState::Uninitialized | NodeSealState::Sealed | NodeSealState::Open) => {
+                Ok(())
+            }
+            (AllowedStates::Uninitialized, NodeSealState::Uninitialized) => Ok(()),
+            (AllowedStates::Uninitialized, NodeSealState::Sealed | NodeSealState::Open) => {
+                Err(DenialReason::Initialized)
+            }
+            (AllowedStates::Initialized | AllowedStates::Open, NodeSealState::Uninitialized) => {
+                Err(DenialReason::NotInitialized)
+            }
+            (AllowedStates::Initialized, NodeSealState::Sealed | NodeSealState::Open) => Ok(()),
+            (AllowedStates::Open, NodeSealState::Sealed) => Err(DenialReason::Sealed),
+            (AllowedStates::Open, NodeSealState::Open) => Ok(()),
         }
     }
 
     pub fn needs_no_quorum(&self) -> bool {
-        self.when == When::Always
+        self.states == AllowedStates::Always
     }
 }

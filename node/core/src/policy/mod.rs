@@ -12,13 +12,13 @@ mod rights;
 mod role;
 
 pub use caller::{Caller, Unauthenticated};
-pub use matrix::{MATRIX, Rule, SealView, Who};
+pub use matrix::{AccessRule, AllowedCallers, MATRIX, NodeSealState};
 pub use operation::action::*;
 pub use operation::{Action, Cluster, Operation, Scope, action};
-pub use permit::{Denied, Permit, authorize};
-pub use requirement::requirement;
+pub use permit::{DenialReason, Permit, authorize};
+pub use requirement::describe_required_right;
 pub use rights::Rights;
-pub use role::{DeniedRecord, GRANTS_MAX, GrantRecord, KeyGrant, RoleBinding, RoleKind, RoleSet, Use, UseSet};
+pub use role::{DeniedRecord, GRANTS_MAX, GrantRecord, GrantUse, KeyGrant, RoleBinding, RoleKind, RoleSet, UseSet};
 
 #[cfg(test)]
 mod tests;

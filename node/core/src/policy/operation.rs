@@ -8,33 +8,33 @@ use crate::object::ObjectPath;
 /// What a permit covers: the whole cluster, one tenant, or one key.
 pub trait Scope: sealed::Sealed {
     /// The tenant, and the key if the permit covers only one.
-    fn reach(&self) -> (Option<&Segment>, Option<&KeyName>);
+    fn tenant_and_key(&self) -> (Option<&Segment>, Option<&KeyName>);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cluster;
 
 impl Scope for Cluster {
-    fn reach(&self) -> (Option<&Segment>, Option<&KeyName>) {
+    fn tenant_and_key(&self) -> (Option<&Segment>, Option<&KeyName>) {
         (None, None)
     }
 }
 
 impl Scope for Segment {
-    fn reach(&self) -> (Option<&Segment>, Option<&KeyName>) {
+    fn tenant_and_key(&self) -> (Option<&Segment>, Option<&KeyName>) {
         (Some(self), None)
     }
 }
 
 impl Scope for KeyName {
-    fn reach(&self) -> (Option<&Segment>, Option<&KeyName>) {
+    fn tenant_and_key(&self) -> (Option<&Segment>, Option<&KeyName>) {
         (Some(&self.tenant), Some(self))
     }
 }
 
 /// Rights to objects hold for a whole tenant.
 impl Scope for ObjectPath {
-    fn reach(&self) -> (Option<&Segment>, Option<&KeyName>) {
+    fn tenant_and_key(&self) -> (Option<&Segment>, Option<&KeyName>) {
         (Some(&self.tenant), None)
     }
 }
@@ -69,12 +69,12 @@ macro_rules! operations {
             pub const ALL: &'static [Operation] = &[$(Operation::$name),+];
 
             /// The path of the RPC, such as `claviger.v1.Keys/CreateKey`.
-            pub fn rpc(self) -> &'static str {
+            pub fn rpc_path(self) -> &'static str {
                 match self { $(Operation::$name => concat!("claviger.v1.", stringify!($service), "/", stringify!($name))),+ }
             }
 
             /// The name of the RPC, such as `CreateKey`.
-            pub fn word(self) -> &'static str {
+            pub fn as_str(self) -> &'static str {
                 match self { $(Operation::$name => stringify!($name)),+ }
             }
 
@@ -237,7 +237,7 @@ impl Operation {
     /// `path` may begin with a slash, as in HTTP/2.
     pub fn from_rpc(path: &str) -> Option<Operation> {
         let path = path.strip_prefix('/').unwrap_or(path);
-        Operation::ALL.iter().copied().find(|op| op.rpc() == path)
+        Operation::ALL.iter().copied().find(|op| op.rpc_path() == path)
     }
 }
 
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn audit_name_is_the_newest_one_that_the_level_reads() {
-        let names = [1, 2, 6, 7].map(|level| Operation::GenerateFileKey.audit_name_at(FeatureLevel(level)).word());
+        let names = [1, 2, 6, 7].map(|level| Operation::GenerateFileKey.audit_name_at(FeatureLevel(level)).as_str());
         assert_eq!(names, ["EncryptStream", "GenerateMessageKey", "GenerateMessageKey", "GenerateFileKey"]);
         assert!(Operation::ALL.iter().all(|op| op.audit_name_at(FeatureLevel::SUPPORTED) == *op));
     }

@@ -1,10 +1,10 @@
 //! Permits, and the function that issues them.
 
 use super::caller::Caller;
-use super::matrix::{Rule, SealView, Who};
+use super::matrix::{AccessRule, AllowedCallers, NodeSealState};
 use super::operation::{Action, Scope};
 use super::rights::Rights;
-use super::role::{KeyGrant, RoleKind, Use};
+use super::role::{GrantUse, KeyGrant, RoleKind};
 use crate::error::{Error, InvalidRequest, UnavailableReason};
 use crate::name::KeyName;
 use crate::txn::Precondition;
@@ -56,7 +56,7 @@ impl<A: Action> Permit<A> {
     }
 
     /// The cluster, tenant or key that it covers.
-    pub fn on(&self) -> &A::On {
+    pub fn scope(&self) -> &A::On {
         &self.on
     }
 
@@ -65,26 +65,26 @@ impl<A: Action> Permit<A> {
         self.rights.preconditions()
     }
 
-    pub fn spend(self) -> A::On {
+    pub fn into_scope(self) -> A::On {
         self.on
     }
 
     /// True if the caller has any role other than `KeyUser`.
     pub fn has_cluster_role(&self) -> bool {
-        RoleKind::ALL.iter().any(|kind| *kind != RoleKind::KeyUser && self.rights.has(*kind))
+        RoleKind::ALL.iter().any(|kind| *kind != RoleKind::KeyUser && self.rights.has_role(*kind))
     }
 
     pub fn has_role(&self, kind: RoleKind) -> bool {
-        self.rights.has(kind)
+        self.rights.has_role(kind)
     }
 
-    pub fn is_a_custodians(&self) -> bool {
-        self.rights.has(RoleKind::Custodian)
+    pub fn is_held_by_custodian(&self) -> bool {
+        self.rights.has_role(RoleKind::Custodian)
     }
 
     /// True if the caller may learn that the key exists. Lists leave out other keys.
-    pub fn sees(&self, name: &KeyName) -> bool {
-        self.rights.sees(name)
+    pub fn can_see_key(&self, name: &KeyName) -> bool {
+        self.rights.can_see_key(name)
     }
 }
 
@@ -96,7 +96,7 @@ impl<A: Action<On = KeyName>> Permit<A> {
 
 /// Why a call is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Denied {
+pub enum DenialReason {
     /// The key of the certificate is denied.
     Certificate,
     /// No role or grant of the caller allows it.
@@ -108,60 +108,66 @@ pub enum Denied {
     Initialized,
 }
 
-impl From<Denied> for Error {
+impl From<DenialReason> for Error {
     /// Every caller may see the seal status, so those reasons are given. The others are only `Denied`.
-    fn from(why: Denied) -> Self {
-        match why {
-            Denied::Certificate | Denied::Role => Error::Denied,
-            Denied::Sealed => Error::Unavailable(UnavailableReason::Sealed),
-            Denied::NotInitialized => Error::Unavailable(UnavailableReason::NotInitialized),
-            Denied::Initialized => Error::InvalidRequest(InvalidRequest::AlreadyInitialized),
+    fn from(reason: DenialReason) -> Self {
+        match reason {
+            DenialReason::Certificate | DenialReason::Role => Error::Denied,
+            DenialReason::Sealed => Error::Unavailable(UnavailableReason::Sealed),
+            DenialReason::NotInitialized => Error::Unavailable(UnavailableReason::NotInitialized),
+            DenialReason::Initialized => Error::InvalidRequest(InvalidRequest::AlreadyInitialized),
         }
     }
 }
 
 /// Makes a permit to do `A` on `on`, if the matrix allows it for these rights in this seal state.
-pub fn authorize<A: Action>(rights: &Rights, on: A::On, seal: SealView) -> Result<Permit<A>, Denied> {
-    let rule = Rule::of(A::OPERATION).ok_or(Denied::Role)?;
-    if rights.denied() {
-        return Err(Denied::Certificate);
+pub fn authorize<A: Action>(rights: &Rights, on: A::On, seal: NodeSealState) -> Result<Permit<A>, DenialReason> {
+    let rule = AccessRule::for_operation(A::OPERATION).ok_or(DenialReason::Role)?;
+    if rights.is_denied() {
+        return Err(DenialReason::Certificate);
     }
-    rule.answered(seal)?;
-    if allowed(rule.who, rights, &on) {
+    rule.check_seal_state(seal)?;
+    if is_allowed(rule.callers, rights, &on) {
         Ok(Permit { rights: rights.clone(), on, action: PhantomData })
     } else {
-        Err(Denied::Role)
+        Err(DenialReason::Role)
     }
 }
 
-fn allowed(who: Who, rights: &Rights, on: &impl Scope) -> bool {
-    let to_objects = |grant: &&KeyGrant| grant.is_for_objects() && on.reach().0 == Some(&grant.tenant);
+fn is_allowed(callers: AllowedCallers, rights: &Rights, on: &impl Scope) -> bool {
+    let to_objects = |grant: &&KeyGrant| grant.is_for_objects() && on.tenant_and_key().0 == Some(&grant.tenant);
     let object_grant = || rights.grants().iter().find(to_objects);
-    match who {
-        Who::Anyone => true,
-        Who::Founders => rights.founder(),
-        Who::ClusterRoles(kinds) => kinds.iter().any(|kind| rights.has(*kind)),
-        Who::ClusterRolesAndFounders(kinds) => rights.founder() || kinds.iter().any(|kind| rights.has(*kind)),
-        Who::ClusterRolesAndKeyUsers(kinds) => kinds.iter().any(|kind| rights.has(*kind)) || known_to(rights, on),
-        Who::Users(usage) => match on.reach() {
-            (_, Some(key)) => !rights.has(RoleKind::Administrator) && rights.uses(key, usage),
+    match callers {
+        AllowedCallers::Anyone => true,
+        AllowedCallers::Founders => rights.is_founder(),
+        AllowedCallers::ClusterRoles(kinds) => kinds.iter().any(|kind| rights.has_role(*kind)),
+        AllowedCallers::ClusterRolesAndFounders(kinds) => {
+            rights.is_founder() || kinds.iter().any(|kind| rights.has_role(*kind))
+        }
+        AllowedCallers::ClusterRolesAndKeyUsers(kinds) => {
+            kinds.iter().any(|kind| rights.has_role(*kind)) || has_grant_in_scope(rights, on)
+        }
+        AllowedCallers::Users(usage) => match on.tenant_and_key() {
+            (_, Some(key)) => !rights.has_role(RoleKind::Administrator) && rights.can_use_key(key, usage),
             (_, None) => false,
         },
-        Who::KeyUsers => !rights.has(RoleKind::Administrator) && !rights.grants().is_empty(),
-        Who::KeyManagers => rights.has(RoleKind::Administrator) || allowed(Who::Users(Use::Manage), rights, on),
-        Who::ObjectUsers(usage) => {
-            !rights.has(RoleKind::Administrator) && object_grant().is_some_and(|grant| grant.allows(usage))
+        AllowedCallers::KeyUsers => !rights.has_role(RoleKind::Administrator) && !rights.grants().is_empty(),
+        AllowedCallers::KeyManagers => {
+            rights.has_role(RoleKind::Administrator) || is_allowed(AllowedCallers::Users(GrantUse::Manage), rights, on)
         }
-        Who::ObjectReaders => {
-            rights.has(RoleKind::Administrator) || rights.has(RoleKind::Auditor) || object_grant().is_some()
+        AllowedCallers::ObjectUsers(usage) => {
+            !rights.has_role(RoleKind::Administrator) && object_grant().is_some_and(|grant| grant.allows(usage))
+        }
+        AllowedCallers::ObjectReaders => {
+            rights.has_role(RoleKind::Administrator) || rights.has_role(RoleKind::Auditor) || object_grant().is_some()
         }
     }
 }
 
 /// True if a grant covers that key, or any key of that tenant.
-fn known_to(rights: &Rights, on: &impl Scope) -> bool {
-    match on.reach() {
-        (_, Some(key)) => rights.grants().iter().any(|g| g.reaches(key)),
+fn has_grant_in_scope(rights: &Rights, on: &impl Scope) -> bool {
+    match on.tenant_and_key() {
+        (_, Some(key)) => rights.grants().iter().any(|g| g.covers_key(key)),
         (Some(tenant), None) => rights.grants().iter().any(|g| g.tenant == *tenant && !g.is_for_objects()),
         (None, None) => false,
     }

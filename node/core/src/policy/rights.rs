@@ -1,20 +1,20 @@
 //! The rights of one caller at one revision, with the records that they were read from.
 
 use super::caller::Caller;
-use super::role::{DeniedRecord, GrantRecord, KeyGrant, RoleBinding, RoleKind, RoleSet, Use};
+use super::role::{DeniedRecord, GrantRecord, GrantUse, KeyGrant, RoleBinding, RoleKind, RoleSet};
 use crate::error::InternalError;
 use crate::name::{Identity, KeyName, Segment};
-use crate::record::{RecordKey, View};
+use crate::record::{RecordKey, RecordView};
 use crate::sealed_records::{self, SealedRecords};
 use crate::txn::Precondition;
 use std::sync::Arc;
 
 /// The rights of one caller. Cheap to clone. A cache may keep them while [`Rights::current`] is true.
 #[derive(Clone, Debug)]
-pub struct Rights(Arc<Read>);
+pub struct Rights(Arc<RightsInner>);
 
 #[derive(Debug)]
-struct Read {
+struct RightsInner {
     caller: Caller,
     denied: bool,
     founder: bool,
@@ -29,7 +29,7 @@ impl Rights {
     /// # Errors
     /// Any record that cannot be read: rights are never taken from only some of the records.
     pub fn read(
-        view: &dyn View,
+        view: &dyn RecordView,
         sealed_records: Option<&SealedRecords<'_>>,
         caller: &Caller,
     ) -> Result<Rights, InternalError> {
@@ -38,18 +38,18 @@ impl Rights {
             preconditions.push(Precondition::Exact(key, view.version(&key)));
             key
         };
-        let denied = rely(DeniedRecord::key(caller.key_hash()));
-        let role_binding = rely(RoleBinding::key(caller.identity()));
-        let grant = sealed_records.map(|b| (b, rely(b.keyring.grant_record(caller.identity()))));
+        let denied = rely(DeniedRecord::record_key(caller.key_hash()));
+        let role_binding = rely(RoleBinding::record_key(caller.identity()));
+        let grant = sealed_records.map(|b| (b, rely(b.keyring.grant_record_key(caller.identity()))));
         let grants = match grant {
-            Some((sealed_records, key)) => granted(sealed_records, view, &key, caller.identity())?,
+            Some((sealed_records, key)) => read_grants(sealed_records, view, &key, caller.identity())?,
             None => Vec::new(),
         };
-        Ok(Rights(Arc::new(Read {
+        Ok(Rights(Arc::new(RightsInner {
             caller: caller.clone(),
             denied: view.record(&denied).is_some(),
             founder: false,
-            roles: stewarded(view, &role_binding, caller.identity())?,
+            roles: read_cluster_roles(view, &role_binding, caller.identity())?,
             grants,
             preconditions,
         })))
@@ -57,8 +57,8 @@ impl Rights {
 
     /// The rights of a caller before the cluster is initialized: none, except for the founders that the configuration
     /// names.
-    pub fn before_init(founders: &[Identity], caller: &Caller) -> Rights {
-        Rights(Arc::new(Read {
+    pub fn for_uninitialized_cluster(founders: &[Identity], caller: &Caller) -> Rights {
+        Rights(Arc::new(RightsInner {
             caller: caller.clone(),
             denied: false,
             founder: founders.contains(caller.identity()),
@@ -74,7 +74,7 @@ impl Rights {
 
     /// True if the caller may do more than every holder of a trusted certificate. On a sealed node, grants do not
     /// count.
-    pub fn has_any(&self) -> bool {
+    pub fn has_any_right(&self) -> bool {
         self.0.founder || !self.0.roles.is_empty() || !self.0.grants.is_empty()
     }
 
@@ -89,57 +89,57 @@ impl Rights {
     }
 
     /// True if these rights are still current in `view`. For rights that a sealed node read, without grants.
-    pub fn current(&self, view: &dyn View) -> bool {
+    pub fn is_current(&self, view: &dyn RecordView) -> bool {
         self.0.preconditions.iter().all(|precondition| match precondition {
             Precondition::Exact(key, version) => view.version(key) == *version,
             Precondition::AtLeast(_) | Precondition::Members(..) => false,
         })
     }
 
-    pub(super) fn denied(&self) -> bool {
+    pub(super) fn is_denied(&self) -> bool {
         self.0.denied
     }
 
-    pub(super) fn founder(&self) -> bool {
+    pub(super) fn is_founder(&self) -> bool {
         self.0.founder
     }
 
-    pub(super) fn has(&self, kind: RoleKind) -> bool {
-        self.0.roles.has(kind)
+    pub(super) fn has_role(&self, kind: RoleKind) -> bool {
+        self.0.roles.contains(kind)
     }
 
     pub(super) fn grants(&self) -> &[KeyGrant] {
         &self.0.grants
     }
 
-    pub(super) fn uses(&self, key: &KeyName, usage: Use) -> bool {
-        self.0.grants.iter().any(|g| g.reaches(key) && g.allows(usage))
+    pub(super) fn can_use_key(&self, key: &KeyName, usage: GrantUse) -> bool {
+        self.0.grants.iter().any(|g| g.covers_key(key) && g.allows(usage))
     }
 
     /// True if the caller may learn that the key exists.
-    pub(super) fn sees(&self, key: &KeyName) -> bool {
-        let all = self.has(RoleKind::Administrator) || self.has(RoleKind::Auditor);
-        all || self.0.grants.iter().any(|g| g.reaches(key))
+    pub(super) fn can_see_key(&self, key: &KeyName) -> bool {
+        let all = self.has_role(RoleKind::Administrator) || self.has_role(RoleKind::Auditor);
+        all || self.0.grants.iter().any(|g| g.covers_key(key))
     }
 }
 
-fn stewarded(view: &dyn View, key: &RecordKey, who: &Identity) -> Result<RoleSet, InternalError> {
-    match sealed_records::read_open::<RoleBinding>(view, key)? {
+fn read_cluster_roles(view: &dyn RecordView, key: &RecordKey, identity: &Identity) -> Result<RoleSet, InternalError> {
+    match sealed_records::read_clear::<RoleBinding>(view, key)? {
         None => Ok(RoleSet::default()),
-        Some((record, _)) if record.identity == *who => Ok(record.roles),
+        Some((record, _)) if record.identity == *identity => Ok(record.roles),
         Some(_) => Err(InternalError("a steward record stands in another's place")),
     }
 }
 
-fn granted(
+fn read_grants(
     sealed_records: &SealedRecords<'_>,
-    view: &dyn View,
+    view: &dyn RecordView,
     key: &RecordKey,
-    who: &Identity,
+    identity: &Identity,
 ) -> Result<Vec<KeyGrant>, InternalError> {
     match sealed_records.read::<GrantRecord>(view, key)? {
         None => Ok(Vec::new()),
-        Some((record, _)) if record.identity == *who => Ok(record.grants),
+        Some((record, _)) if record.identity == *identity => Ok(record.grants),
         Some(_) => Err(InternalError("a grant record stands in another's place")),
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto;
-use crate::error::words;
+use crate::error::labeled_enum;
 use crate::feature_level::FeatureLevel;
 use crate::name::{Identity, KeyHash, KeyName, Segment};
 use crate::record::{RecordKey, Table};
@@ -14,7 +14,7 @@ const FORMAT: u16 = 1;
 /// Of grants: a set of uses in place of two booleans.
 const FORMAT_WITH_USES: u16 = 2;
 
-words! {
+labeled_enum! {
     RoleKind {
         /// Manages roles, denied certificates and keys; never sees plaintext or ciphertext.
         Administrator = 1 "administrator",
@@ -33,10 +33,10 @@ words! {
 pub struct RoleSet(u8);
 
 impl RoleSet {
-    pub fn of(kinds: &[RoleKind]) -> Self {
+    pub fn from_kinds(kinds: &[RoleKind]) -> Self {
         kinds.iter().copied().collect()
     }
-    pub fn has(self, kind: RoleKind) -> bool {
+    pub fn contains(self, kind: RoleKind) -> bool {
         self.0 & Self::bit(kind) != 0
     }
     #[must_use]
@@ -51,7 +51,7 @@ impl RoleSet {
         self.0 == 0
     }
     pub fn iter(self) -> impl Iterator<Item = RoleKind> {
-        RoleKind::ALL.iter().copied().filter(move |kind| self.has(*kind))
+        RoleKind::ALL.iter().copied().filter(move |kind| self.contains(*kind))
     }
     fn bit(kind: RoleKind) -> u8 {
         1 << (kind as u8)
@@ -74,8 +74,8 @@ pub struct RoleBinding {
 
 impl RoleBinding {
     /// The tag is the SHA-256 of the identity's URI.
-    pub fn key(identity: &Identity) -> RecordKey {
-        RecordKey::hashed(Table::RoleBinding, crypto::sha256(&[identity.to_string().as_bytes()]).0)
+    pub fn record_key(identity: &Identity) -> RecordKey {
+        RecordKey::from_hash(Table::RoleBinding, crypto::sha256(&[identity.to_string().as_bytes()]).0)
     }
 }
 
@@ -90,15 +90,15 @@ impl Canonical for RoleBinding {
             return Err(Malformed::Unknown);
         }
         let (identity, bits) = (Identity::read(r)?, r.u8()?);
-        let roles: RoleSet = RoleKind::ALL.iter().copied().filter(|k| RoleSet(bits).has(*k)).collect();
-        let good = roles.0 == bits && !roles.is_empty() && !roles.has(RoleKind::KeyUser);
+        let roles: RoleSet = RoleKind::ALL.iter().copied().filter(|k| RoleSet(bits).contains(*k)).collect();
+        let good = roles.0 == bits && !roles.is_empty() && !roles.contains(RoleKind::KeyUser);
         if good { Ok(RoleBinding { identity, roles }) } else { Err(Malformed::Unknown) }
     }
 }
 
-words! {
+labeled_enum! {
     /// What a grant allows. The number is its bit in a [`UseSet`].
-    Use {
+    GrantUse {
         Encrypt = 0 "encrypt",
         Decrypt = 1 "decrypt",
         Sign = 2 "sign",
@@ -111,9 +111,9 @@ words! {
     }
 }
 
-impl Use {
+impl GrantUse {
     pub fn is_for_objects(self) -> bool {
-        self >= Use::CreateObjects
+        self >= GrantUse::CreateObjects
     }
 }
 
@@ -122,34 +122,34 @@ impl Use {
 pub struct UseSet(u16);
 
 impl UseSet {
-    pub fn of(uses: &[Use]) -> Self {
+    pub fn from_uses(uses: &[GrantUse]) -> Self {
         uses.iter().copied().collect()
     }
     /// The sets that format 1 holds.
-    pub fn ciphers(encrypt: bool, decrypt: bool) -> Self {
+    pub fn from_encrypt_decrypt(encrypt: bool, decrypt: bool) -> Self {
         UseSet(u16::from(encrypt) | u16::from(decrypt) << 1)
     }
-    pub fn has(self, usage: Use) -> bool {
+    pub fn contains(self, usage: GrantUse) -> bool {
         self.0 & 1 << usage as u8 != 0
     }
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
-    pub fn iter(self) -> impl Iterator<Item = Use> {
-        Use::ALL.iter().copied().filter(move |usage| self.has(*usage))
+    pub fn iter(self) -> impl Iterator<Item = GrantUse> {
+        GrantUse::ALL.iter().copied().filter(move |usage| self.contains(*usage))
     }
     /// The level from which on every member reads it.
     pub fn feature_level(self) -> FeatureLevel {
         match self.iter().max() {
-            None | Some(Use::Encrypt | Use::Decrypt) => FeatureLevel::FIRST,
-            Some(Use::Sign | Use::Verify) => FeatureLevel::KEY_LIFECYCLE,
+            None | Some(GrantUse::Encrypt | GrantUse::Decrypt) => FeatureLevel::FIRST,
+            Some(GrantUse::Sign | GrantUse::Verify) => FeatureLevel::KEY_LIFECYCLE,
             Some(_) => FeatureLevel::OBJECTS,
         }
     }
 }
 
-impl FromIterator<Use> for UseSet {
-    fn from_iter<I: IntoIterator<Item = Use>>(uses: I) -> Self {
+impl FromIterator<GrantUse> for UseSet {
+    fn from_iter<I: IntoIterator<Item = GrantUse>>(uses: I) -> Self {
         UseSet(uses.into_iter().fold(0, |bits, usage| bits | 1 << usage as u8))
     }
 }
@@ -164,17 +164,17 @@ pub struct KeyGrant {
 }
 
 impl KeyGrant {
-    pub fn reaches(&self, name: &KeyName) -> bool {
+    pub fn covers_key(&self, name: &KeyName) -> bool {
         self.tenant == name.tenant && self.key.as_ref().is_none_or(|key| *key == name.key) && !self.is_for_objects()
     }
 
     /// Such a grant has no `key`, and no rights to keys.
     pub fn is_for_objects(&self) -> bool {
-        self.uses.0 >> Use::CreateObjects as u8 != 0
+        self.uses.0 >> GrantUse::CreateObjects as u8 != 0
     }
 
-    pub fn allows(&self, usage: Use) -> bool {
-        self.uses.has(usage)
+    pub fn allows(&self, usage: GrantUse) -> bool {
+        self.uses.contains(usage)
     }
 }
 
@@ -188,7 +188,7 @@ pub struct GrantRecord {
 
 impl GrantRecord {
     /// The lowest format that holds the record.
-    fn format(&self) -> u16 {
+    fn lowest_format(&self) -> u16 {
         if self.grants.iter().all(|grant| grant.uses.feature_level() == FeatureLevel::FIRST) {
             FORMAT
         } else {
@@ -199,7 +199,7 @@ impl GrantRecord {
 
 impl Canonical for GrantRecord {
     fn write(&self, w: &mut Writer) {
-        let format = self.format();
+        let format = self.lowest_format();
         w.u16(format);
         self.identity.write(w);
         w.u32(u32::try_from(self.grants.len()).expect("grants are bounded"));
@@ -207,7 +207,7 @@ impl Canonical for GrantRecord {
             grant.tenant.write(w);
             w.option(grant.key.as_ref());
             match format {
-                FORMAT => w.bool(grant.allows(Use::Encrypt)).bool(grant.allows(Use::Decrypt)),
+                FORMAT => w.bool(grant.allows(GrantUse::Encrypt)).bool(grant.allows(GrantUse::Decrypt)),
                 _ => w.u16(grant.uses.0),
             };
         }
@@ -219,11 +219,12 @@ impl Canonical for GrantRecord {
         }
         let grant = |_| {
             let (tenant, key) = (Segment::read(r)?, r.option()?);
-            let uses = if format == FORMAT { UseSet::ciphers(r.bool()?, r.bool()?) } else { UseSet(r.u16()?) };
+            let uses =
+                if format == FORMAT { UseSet::from_encrypt_decrypt(r.bool()?, r.bool()?) } else { UseSet(r.u16()?) };
             if uses == uses.iter().collect() { Ok(KeyGrant { tenant, key, uses }) } else { Err(Malformed::Unknown) }
         };
         let record = GrantRecord { identity, grants: (0..count).map(grant).collect::<Result<_, _>>()? };
-        if record.format() == format { Ok(record) } else { Err(Malformed::Unknown) }
+        if record.lowest_format() == format { Ok(record) } else { Err(Malformed::Unknown) }
     }
 }
 
@@ -232,27 +233,27 @@ impl Canonical for GrantRecord {
 pub struct DeniedRecord {
     /// SHA-256 of the public key, so renewed certificates with the same key are denied too.
     pub key_hash: KeyHash,
-    pub by: Identity,
+    pub denied_by: Identity,
     /// The date of the denial, as shown to people.
     pub since: UnixMs,
 }
 
 impl DeniedRecord {
-    pub fn key(key_hash: &KeyHash) -> RecordKey {
-        RecordKey::hashed(Table::Denied, key_hash.0)
+    pub fn record_key(key_hash: &KeyHash) -> RecordKey {
+        RecordKey::from_hash(Table::Denied, key_hash.0)
     }
 }
 
 impl Canonical for DeniedRecord {
     fn write(&self, w: &mut Writer) {
         w.u16(FORMAT).raw(&self.key_hash.0);
-        self.by.write(w);
+        self.denied_by.write(w);
         w.u64(self.since.0);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        Ok(DeniedRecord { key_hash: KeyHash::read(r)?, by: Identity::read(r)?, since: UnixMs(r.u64()?) })
+        Ok(DeniedRecord { key_hash: KeyHash::read(r)?, denied_by: Identity::read(r)?, since: UnixMs(r.u64()?) })
     }
 }

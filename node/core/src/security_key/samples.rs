@@ -6,7 +6,7 @@ use data_encoding::BASE64;
 pub const MESSAGE: &[u8] = b"a call\n";
 
 /// An Ed25519 key and an ECDSA key, each with its signature of [`MESSAGE`].
-pub fn signed() -> [(SshPublicKey, Vec<u8>); 2] {
+pub fn keys_and_signatures() -> [(SshPublicKey, Vec<u8>); 2] {
     let files = [
         (include_str!("samples/ed25519.pub"), include_str!("samples/ed25519.sig")),
         (include_str!("samples/ecdsa.pub"), include_str!("samples/ecdsa.sig")),

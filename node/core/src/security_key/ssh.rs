@@ -2,7 +2,7 @@
 //!
 //! An SSH `string` is our `LP`. `ssh-keygen -Y verify` accepts a signature without touch or PIN; this file does not.
 
-use crate::algorithm::Hash;
+use crate::algorithm::HashAlgorithm;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::{self, sha256};
 use crate::error::ConfirmationRefused;
@@ -41,7 +41,7 @@ enum Point {
 impl SshPublicKey {
     /// As `ssh-keygen -l` prints it.
     pub fn fingerprint(&self) -> String {
-        format!("SHA256:{}", BASE64_NOPAD.encode(&sha256(&[&self.blob()]).0))
+        format!("SHA256:{}", BASE64_NOPAD.encode(&sha256(&[&self.to_blob()]).0))
     }
 
     /// Verifies that one of `keys` has signed `message`, after a touch and a PIN.
@@ -53,7 +53,7 @@ impl SshPublicKey {
         let signed = SshSignature::parse(signature).map_err(|_| ConfirmationRefused::Unreadable)?;
         if !keys.any(|key| *key == signed.key) {
             Err(ConfirmationRefused::UnknownKey)
-        } else if !signed.is_of(message) {
+        } else if !signed.is_valid_for_message(message) {
             Err(ConfirmationRefused::OtherCall)
         } else if signed.flags & USER_PRESENT == 0 {
             Err(ConfirmationRefused::NoTouch)
@@ -64,21 +64,21 @@ impl SshPublicKey {
         }
     }
 
-    fn kind(&self) -> &'static str {
+    fn key_type(&self) -> &'static str {
         match self.point {
             Point::Ed25519(_) => ED25519,
             Point::P256(_) => P256,
         }
     }
 
-    fn blob(&self) -> Vec<u8> {
+    fn to_blob(&self) -> Vec<u8> {
         let mut w = Writer::default();
-        w.lp(self.kind().as_bytes());
+        w.len_prefixed(self.key_type().as_bytes());
         match &self.point {
-            Point::Ed25519(point) => w.lp(&point.0),
-            Point::P256(point) => w.lp(b"nistp256").lp(point),
+            Point::Ed25519(point) => w.len_prefixed(&point.0),
+            Point::P256(point) => w.len_prefixed(b"nistp256").len_prefixed(point),
         };
-        w.lp(&self.application);
+        w.len_prefixed(&self.application);
         w.into_bytes()
     }
 
@@ -88,18 +88,18 @@ impl SshPublicKey {
         }
         let mut r = Reader::new(blob);
         let point = match r.text(KEY_BYTES_MAX)? {
-            ED25519 => Point::Ed25519(VerifyingKey(sized(&mut r)?)),
-            P256 if r.lp(KEY_BYTES_MAX)? == b"nistp256" => Point::P256(sized(&mut r)?),
+            ED25519 => Point::Ed25519(VerifyingKey(read_fixed_string(&mut r)?)),
+            P256 if r.len_prefixed(KEY_BYTES_MAX)? == b"nistp256" => Point::P256(read_fixed_string(&mut r)?),
             _ => return Err(Malformed::Unknown),
         };
-        let application = r.lp(KEY_BYTES_MAX)?.to_vec();
-        r.end().map(|()| SshPublicKey { point, application })
+        let application = r.len_prefixed(KEY_BYTES_MAX)?.to_vec();
+        r.expect_end().map(|()| SshPublicKey { point, application })
     }
 }
 
 /// A `string` of exactly `N` bytes.
-fn sized<const N: usize>(r: &mut Reader<'_>) -> Result<[u8; N], Malformed> {
-    r.lp(N)?.try_into().map_err(|_| Malformed::Short)
+fn read_fixed_string<const N: usize>(r: &mut Reader<'_>) -> Result<[u8; N], Malformed> {
+    r.len_prefixed(N)?.try_into().map_err(|_| Malformed::Short)
 }
 
 impl FromStr for SshPublicKey {
@@ -108,29 +108,29 @@ impl FromStr for SshPublicKey {
     fn from_str(line: &str) -> Result<Self, BadName> {
         let mut words = line.split_whitespace();
         let (kind, blob) = (words.next(), words.next().and_then(|text| BASE64.decode(text.as_bytes()).ok()));
-        let key = blob.and_then(|blob| SshPublicKey::from_blob(&blob).ok()).filter(|key| Some(key.kind()) == kind);
+        let key = blob.and_then(|blob| SshPublicKey::from_blob(&blob).ok()).filter(|key| Some(key.key_type()) == kind);
         key.ok_or(BadName("an OpenSSH public key of the type ed25519-sk or ecdsa-sk"))
     }
 }
 
 impl fmt::Display for SshPublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind(), BASE64.encode(&self.blob()))
+        write!(f, "{} {}", self.key_type(), BASE64.encode(&self.to_blob()))
     }
 }
 
 impl Canonical for SshPublicKey {
     fn write(&self, w: &mut Writer) {
-        w.lp(&self.blob());
+        w.len_prefixed(&self.to_blob());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        SshPublicKey::from_blob(r.lp(KEY_BYTES_MAX)?)
+        SshPublicKey::from_blob(r.len_prefixed(KEY_BYTES_MAX)?)
     }
 }
 
 struct SshSignature<'a> {
     key: SshPublicKey,
-    hash: Hash,
+    hash: HashAlgorithm,
     hash_name: &'a str,
     /// Ed25519's signature, or ECDSA's r and s.
     value: [u8; 64],
@@ -146,31 +146,36 @@ impl<'a> SshSignature<'a> {
             return Err(Malformed::Unknown);
         }
         let key = SshPublicKey::read(&mut r)?;
-        let (namespace, _reserved) = (r.lp(SIGNATURE_BYTES_MAX)?, r.lp(SIGNATURE_BYTES_MAX)?);
+        let (namespace, _reserved) = (r.len_prefixed(SIGNATURE_BYTES_MAX)?, r.len_prefixed(SIGNATURE_BYTES_MAX)?);
         let hash_name = r.text(SIGNATURE_BYTES_MAX)?;
         let hash = match hash_name {
-            "sha256" => Hash::Sha256,
-            "sha512" => Hash::Sha512,
+            "sha256" => HashAlgorithm::Sha256,
+            "sha512" => HashAlgorithm::Sha512,
             _ => return Err(Malformed::Unknown),
         };
-        let mut inner = Reader::new(r.lp(SIGNATURE_BYTES_MAX)?);
-        r.end()?;
-        if namespace != NAMESPACE || inner.text(SIGNATURE_BYTES_MAX)? != key.kind() {
+        let mut inner = Reader::new(r.len_prefixed(SIGNATURE_BYTES_MAX)?);
+        r.expect_end()?;
+        if namespace != NAMESPACE || inner.text(SIGNATURE_BYTES_MAX)? != key.key_type() {
             return Err(Malformed::Unknown);
         }
         let value = match key.point {
-            Point::Ed25519(_) => sized(&mut inner)?,
-            Point::P256(_) => ecdsa_value(inner.lp(SIGNATURE_BYTES_MAX)?)?,
+            Point::Ed25519(_) => read_fixed_string(&mut inner)?,
+            Point::P256(_) => parse_ecdsa_signature(inner.len_prefixed(SIGNATURE_BYTES_MAX)?)?,
         };
         let (flags, counter) = (inner.u8()?, inner.u32()?);
-        inner.end().map(|()| SshSignature { key, hash, hash_name, value, flags, counter })
+        inner.expect_end().map(|()| SshSignature { key, hash, hash_name, value, flags, counter })
     }
 
-    fn is_of(&self, message: &[u8]) -> bool {
-        let mut digest = self.hash.begin();
+    fn is_valid_for_message(&self, message: &[u8]) -> bool {
+        let mut digest = self.hash.new_context();
         digest.update(message);
         let mut wrapped = Writer::default();
-        wrapped.raw(MAGIC).lp(NAMESPACE).lp(b"").lp(self.hash_name.as_bytes()).lp(digest.finish().as_ref());
+        wrapped
+            .raw(MAGIC)
+            .len_prefixed(NAMESPACE)
+            .len_prefixed(b"")
+            .len_prefixed(self.hash_name.as_bytes())
+            .len_prefixed(digest.finish().as_ref());
         let mut signed = Writer::default();
         signed.raw(&sha256(&[&self.key.application]).0).u8(self.flags).u32(self.counter);
         signed.raw(&sha256(&[wrapped.as_slice()]).0);
@@ -182,15 +187,15 @@ impl<'a> SshSignature<'a> {
 }
 
 /// Converts two `mpint` (RFC 4251 §5) to 32 bytes each.
-fn ecdsa_value(bytes: &[u8]) -> Result<[u8; 64], Malformed> {
+fn parse_ecdsa_signature(bytes: &[u8]) -> Result<[u8; 64], Malformed> {
     let (mut r, mut value) = (Reader::new(bytes), [0; 64]);
     for half in value.chunks_mut(32) {
-        let number = r.lp(33)?;
+        let number = r.len_prefixed(33)?;
         let digits = number.strip_prefix(&[0]).unwrap_or(number);
         let padding = half.len().checked_sub(digits.len()).ok_or(Malformed::Oversize)?;
         half[padding..].copy_from_slice(digits);
     }
-    r.end().map(|()| value)
+    r.expect_end().map(|()| value)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Known-answer tests of the algorithms of users' keys and managed objects, through the functions that serve callers. The head of
 //! `known_answers.txt` says where the answers come from.
 
-use crate::algorithm::{Algorithm, Family, Hash, RsaScheme};
+use crate::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme};
 use crate::crypto::key_wrap::{self, WrapRecipient};
 use crate::crypto::private::{PrivateKey, SignInput};
 use crate::crypto::raw::{self, CipherInput, CipherMode, MacInput};
@@ -20,14 +20,14 @@ const ANSWERS: &str = include_str!("known_answers.txt");
 const MODULUS_BYTES: usize = 512;
 
 /// Runs once in a process: the simulator and the tests open thousands of nodes.
-pub(super) fn test_once() -> Result<(), InternalError> {
+pub(super) fn test_once_per_process() -> Result<(), InternalError> {
     static OUTCOME: LazyLock<Result<(), String>> =
-        LazyLock::new(|| cases().into_iter().try_for_each(|case| case.test(ANSWERS)));
-    OUTCOME.as_ref().copied().map_err(|why| InternalError(why))
+        LazyLock::new(|| all_cases().into_iter().try_for_each(|case| case.run(ANSWERS)));
+    OUTCOME.as_ref().copied().map_err(|error| InternalError(error))
 }
 
 #[derive(Clone, Copy)]
-enum Case {
+enum KnownAnswerCase {
     Key(Algorithm),
     /// With the length of the key, in bits.
     RawAes(u32, CipherMode),
@@ -35,52 +35,58 @@ enum Case {
 
 /// The first algorithm of each family, so a new family fails the test until it has an answer. RSA keys of all lengths share their
 /// code. The parent module tests AES-256-GCM.
-fn cases() -> Vec<Case> {
+fn all_cases() -> Vec<KnownAnswerCase> {
     let family = |algorithm: &Algorithm| match algorithm.family() {
         Family::Rsa(scheme, _, hash) => Family::Rsa(scheme, 0, hash),
         other => other,
     };
     let is_first = |one: &Algorithm| Algorithm::ALL.iter().find(|other| family(other) == family(one)) == Some(one);
     let keys = Algorithm::ALL.iter().copied().filter(|one| one.family() != Family::Aes && is_first(one));
-    let modes = |bits| [CipherMode::Gcm, CipherMode::CbcPkcs7, CipherMode::Cbc].map(|mode| Case::RawAes(bits, mode));
-    keys.map(Case::Key).chain([128, 192, 256].into_iter().flat_map(modes)).collect()
+    let modes =
+        |bits| [CipherMode::Gcm, CipherMode::CbcPkcs7, CipherMode::Cbc].map(|mode| KnownAnswerCase::RawAes(bits, mode));
+    keys.map(KnownAnswerCase::Key).chain([128, 192, 256].into_iter().flat_map(modes)).collect()
 }
 
-impl Case {
+impl KnownAnswerCase {
     fn name(self) -> String {
         match self {
-            Case::Key(algorithm) => algorithm.word().to_owned(),
-            Case::RawAes(bits, CipherMode::Gcm) => format!("RAW_AES_{bits}_GCM"),
-            Case::RawAes(bits, CipherMode::CbcPkcs7) => format!("RAW_AES_{bits}_CBC_PKCS7"),
-            Case::RawAes(bits, CipherMode::Cbc) => format!("RAW_AES_{bits}_CBC"),
+            KnownAnswerCase::Key(algorithm) => algorithm.as_str().to_owned(),
+            KnownAnswerCase::RawAes(bits, CipherMode::Gcm) => format!("RAW_AES_{bits}_GCM"),
+            KnownAnswerCase::RawAes(bits, CipherMode::CbcPkcs7) => format!("RAW_AES_{bits}_CBC_PKCS7"),
+            KnownAnswerCase::RawAes(bits, CipherMode::Cbc) => format!("RAW_AES_{bits}_CBC"),
         }
     }
 
-    fn test(self, answers: &str) -> Result<(), String> {
+    fn run(self, answers: &str) -> Result<(), String> {
         let name = self.name();
-        let answer = Answer::find(answers, &name).ok_or_else(|| format!("{name} has no known answer"))?;
+        let answer = KnownAnswer::find(answers, &name).ok_or_else(|| format!("{name} has no known answer"))?;
         let good = match self {
-            Case::Key(algorithm) => answer.test_key(algorithm),
-            Case::RawAes(bits, mode) => answer.test_raw_aes(bits, mode),
+            KnownAnswerCase::Key(algorithm) => answer.test_key(algorithm),
+            KnownAnswerCase::RawAes(bits, mode) => answer.test_raw_aes(bits, mode),
         };
         if good == Some(true) { Ok(()) } else { Err(format!("{name} does not give its known answer")) }
     }
 }
 
 /// One line of `known_answers.txt`. Its tests return None if an operation fails.
-struct Answer {
+struct KnownAnswer {
     secret: SecretBytes,
     parameter: Vec<u8>,
     input: Vec<u8>,
     output: Vec<u8>,
 }
 
-impl Answer {
-    fn find(answers: &str, name: &str) -> Option<Answer> {
+impl KnownAnswer {
+    fn find(answers: &str, name: &str) -> Option<KnownAnswer> {
         let line = answers.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
         let mut fields = line.split(' ');
         let mut next = || HEXLOWER.decode(fields.next()?.as_bytes()).ok();
-        Some(Answer { secret: SecretBytes::take(next()?), parameter: next()?, input: next()?, output: next()? })
+        Some(KnownAnswer {
+            secret: SecretBytes::from_vec(next()?),
+            parameter: next()?,
+            input: next()?,
+            output: next()?,
+        })
     }
 
     fn test_key(&self, algorithm: Algorithm) -> Option<bool> {
@@ -105,28 +111,29 @@ impl Answer {
     /// Returns a new signature, if both it and the known one verify, and the known one does not fit another message.
     fn test_signature(&self, key: &PrivateKey) -> Option<Vec<u8>> {
         let message = SignInput::Data(self.input.clone());
-        let made = key.sign(&message).ok()?;
+        let produced = key.sign(&message).ok()?;
         key.verify(&message, &self.output).ok()?;
-        key.verify(&message, &made).ok()?;
-        key.verify(&SignInput::Data(Vec::new()), &self.output).is_err().then_some(made)
+        key.verify(&message, &produced).ok()?;
+        key.verify(&SignInput::Data(Vec::new()), &self.output).is_err().then_some(produced)
     }
 
     fn test_oaep(&self, key: &PrivateKey) -> Option<bool> {
         let opens = |ciphertext: &[u8]| key.decrypt(ciphertext).is_ok_and(|opened| opened.expose() == self.output);
-        let made = key.encrypt(&SecretBytes::take(self.output.clone())).ok()?;
-        Some(opens(&self.input) && opens(&made))
+        let produced = key.encrypt(&SecretBytes::from_vec(self.output.clone())).ok()?;
+        Some(opens(&self.input) && opens(&produced))
     }
 
     fn test_key_wrap(&self, key: &PrivateKey) -> Option<bool> {
         let (one_time, inner) = self.output.split_first_chunk()?;
         let opened = key_wrap::unwrap(key, &self.input)?;
-        let made = WrapRecipient::parse(key.public_key()).ok()?.wrap(&opened, Fresh::drawn(*one_time)).ok()?;
-        Some(opened.expose() == inner && made.get(MODULUS_BYTES..)? == self.input.get(MODULUS_BYTES..)?)
+        let produced =
+            WrapRecipient::parse(key.public_key()).ok()?.wrap(&opened, Fresh::from_entropy(*one_time)).ok()?;
+        Some(opened.expose() == inner && produced.get(MODULUS_BYTES..)? == self.input.get(MODULUS_BYTES..)?)
     }
 
-    fn test_raw_mac(&self, hash: Hash) -> Option<bool> {
+    fn test_raw_mac(&self, hash: HashAlgorithm) -> Option<bool> {
         let input = MacInput { hash: Some(hash), data: self.input.clone(), expected: None };
-        Some(raw::mac(&aes_object(256)?, &self.secret, &input).ok()? == self.output)
+        Some(raw::mac(&active_aes_object(256)?, &self.secret, &input).ok()? == self.output)
     }
 
     fn test_raw_aes(&self, bits: u32, mode: CipherMode) -> Option<bool> {
@@ -134,20 +141,20 @@ impl Answer {
             mode,
             iv: self.parameter.clone(),
             associated_data: if mode == CipherMode::Gcm { self.parameter.clone() } else { Vec::new() },
-            data: SecretBytes::take(data.to_vec()),
+            data: SecretBytes::from_vec(data.to_vec()),
         };
-        let object = aes_object(bits)?;
-        let made = raw::encrypt(&object, &self.secret, &input(&self.input), Fresh::drawn([0; 16])).ok()?;
+        let object = active_aes_object(bits)?;
+        let produced = raw::encrypt(&object, &self.secret, &input(&self.input), Fresh::from_entropy([0; 16])).ok()?;
         let opened = raw::decrypt(&object, &self.secret, &input(&self.output)).ok()?;
-        Some(made.ciphertext == self.output && opened.expose() == self.input)
+        Some(produced.ciphertext == self.output && opened.expose() == self.input)
     }
 }
 
 /// An active key that allows every use.
-fn aes_object(bits: u32) -> Option<ObjectRecord> {
+fn active_aes_object(bits: u32) -> Option<ObjectRecord> {
     Some(ObjectRecord {
         path: ObjectPath { tenant: "default".parse().ok()?, id: ObjectId([0; 16]) },
-        spec: ObjectSpec::raw(ObjectKind::SymmetricKey, AES, bits, 0),
+        spec: ObjectSpec::new_raw(ObjectKind::SymmetricKey, AES, bits, 0),
         metadata: ObjectMetadata::default(),
         created: UnixMs(0),
         updated: UnixMs(0),
@@ -161,21 +168,21 @@ mod tests {
 
     #[test]
     fn every_family_has_a_known_answer_and_every_answer_is_tested() {
-        let mut tested: Vec<String> = cases().into_iter().map(Case::name).collect();
+        let mut tested: Vec<String> = all_cases().into_iter().map(KnownAnswerCase::name).collect();
         let lines = ANSWERS.lines().filter(|line| !line.starts_with('#'));
         let mut known: Vec<&str> = lines.map(|line| line.split(' ').next().unwrap()).collect();
         tested.sort();
         known.sort();
         assert_eq!(tested, known, "add the answer to docs/vectors/known_answers.py");
-        assert_eq!(Case::Key(Algorithm::MlKem768).test(""), Err("ML_KEM_768 has no known answer".to_owned()));
+        assert_eq!(KnownAnswerCase::Key(Algorithm::MlKem768).run(""), Err("ML_KEM_768 has no known answer".to_owned()));
     }
 
     #[test]
     fn one_wrong_digit_in_any_field_fails_the_test_and_names_the_algorithm() {
-        for case in cases() {
+        for case in all_cases() {
             let name = case.name();
             let line = ANSWERS.lines().find(|line| line.starts_with(&format!("{name} "))).unwrap();
-            assert_eq!(case.test(line), Ok(()));
+            assert_eq!(case.run(line), Ok(()));
             for field in 1..=4 {
                 let mut fields: Vec<String> = line.split(' ').map(String::from).collect();
                 // In the first half: the second half of an ML-KEM seed only serves to reject ciphertexts.
@@ -183,7 +190,7 @@ mod tests {
                 let other = if fields[field].as_bytes()[at] == b'0' { "1" } else { "0" };
                 fields[field].replace_range(at..=at, other);
                 let wrong = Err(format!("{name} does not give its known answer"));
-                assert_eq!(case.test(&fields.join(" ")), wrong, "field {field}");
+                assert_eq!(case.run(&fields.join(" ")), wrong, "field {field}");
             }
         }
     }

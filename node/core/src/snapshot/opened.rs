@@ -1,7 +1,7 @@
 //! Opens the keys of a snapshot with custodians' shares alone, for the case that no cluster is left.
 
-use super::file::Inspected;
-use super::{ImageTable, SnapshotChunk};
+use super::file::VerifiedSnapshotFile;
+use super::{SnapshotChunk, SnapshotTable};
 use crate::ciphertext::CiphertextHeader;
 use crate::codec::Canonical;
 use crate::custody::key_slot::{SlotKek, SlotKind};
@@ -24,8 +24,8 @@ pub struct SealedKeys(BTreeMap<RecordKey, Record>);
 
 impl SealedKeys {
     /// Keeps the records of a chunk that are needed. Skips those that cannot be read: the check of the file refuses them.
-    pub fn take(&mut self, chunk: SnapshotChunk) {
-        for pair in chunk.pairs.into_iter().filter(|pair| pair.table == ImageTable::Records) {
+    pub fn add_chunk(&mut self, chunk: SnapshotChunk) {
+        for pair in chunk.pairs.into_iter().filter(|pair| pair.table == SnapshotTable::Records) {
             let (Ok(key), Ok((version, value))) = (RecordKey::from_bytes(&pair.key), split_record(&pair.value)) else {
                 continue;
             };
@@ -38,7 +38,7 @@ impl SealedKeys {
 
 /// Why shares do not open a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotOpened {
+pub enum OpenSnapshotError {
     /// Only a key file opens it.
     NoCustodians,
     /// Opening needs the shares and the HSM of a node.
@@ -49,22 +49,22 @@ pub enum NotOpened {
     Broken(InternalError),
 }
 
-impl fmt::Display for NotOpened {
+impl fmt::Display for OpenSnapshotError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            NotOpened::NoCustodians => f.write_str("only a key file opens it, and no shares"),
-            NotOpened::WantsHsm => f.write_str("shares open it only together with the HSM of one of its nodes"),
-            NotOpened::Shares(why) => why.fmt(f),
-            NotOpened::Broken(why) => why.fmt(f),
+            OpenSnapshotError::NoCustodians => f.write_str("only a key file opens it, and no shares"),
+            OpenSnapshotError::WantsHsm => f.write_str("shares open it only together with the HSM of one of its nodes"),
+            OpenSnapshotError::Shares(error) => error.fmt(f),
+            OpenSnapshotError::Broken(error) => error.fmt(f),
         }
     }
 }
 
-impl std::error::Error for NotOpened {}
+impl std::error::Error for OpenSnapshotError {}
 
-impl From<InternalError> for NotOpened {
-    fn from(why: InternalError) -> Self {
-        NotOpened::Broken(why)
+impl From<InternalError> for OpenSnapshotError {
+    fn from(error: InternalError) -> Self {
+        OpenSnapshotError::Broken(error)
     }
 }
 
@@ -80,35 +80,39 @@ pub struct OpenedSnapshot {
 
 impl OpenedSnapshot {
     /// Opens a verified snapshot. `shares` are of the share epoch of the snapshot, at least as many as its threshold.
-    pub fn open(snapshot: &Inspected, sealed: SealedKeys, shares: &[Share]) -> Result<OpenedSnapshot, NotOpened> {
+    pub fn open(
+        snapshot: &VerifiedSnapshotFile,
+        sealed: SealedKeys,
+        shares: &[Share],
+    ) -> Result<OpenedSnapshot, OpenSnapshotError> {
         let lineage = snapshot.header.lineage;
-        let custodians = snapshot.custodians.as_ref().ok_or(NotOpened::NoCustodians)?;
-        let sharing = ShareContext::of(lineage, custodians).map_err(NotOpened::Shares)?;
-        let secret = combine(shares, &sharing, &custodians.holders).map_err(NotOpened::Shares)?;
+        let custodians = snapshot.custodians.as_ref().ok_or(OpenSnapshotError::NoCustodians)?;
+        let sharing = ShareContext::from_custodians(lineage, custodians).map_err(OpenSnapshotError::Shares)?;
+        let secret = combine(shares, &sharing, &custodians.holders).map_err(OpenSnapshotError::Shares)?;
         let kind = SlotKind::Custodians { epoch: custodians.epoch };
         let slot = snapshot
             .slots
             .iter()
             .find(|slot| slot.kind == kind)
             .ok_or(InternalError("no slot is locked by its shares"))?;
-        if slot.half {
-            return Err(NotOpened::WantsHsm);
+        if slot.holds_half {
+            return Err(OpenSnapshotError::WantsHsm);
         }
-        let head = &snapshot.chain.head().ok_or(InternalError("its header chain has no end"))?.header;
-        let slot_kek = SlotKek::custodians(&secret, &sharing, slot.number);
+        let head = &snapshot.chain.head().ok_or(InternalError("its header chain has no end"))?.config;
+        let slot_kek = SlotKek::from_unsealing_secret(&secret, &sharing, slot.number);
         let root = slot.unlock(&slot_kek, &lineage, &head.root_commitment);
         let root = root.ok_or(InternalError("the shares are right, and its slot does not open"))?;
         let only =
             |key: &RecordKey| sealed.0.get(key).ok_or(InternalError("a record that every cluster has is missing"));
-        let keyring = Keyring::open(&root, &lineage, &only(&RecordKey::only(Table::Keyring))?.value);
+        let keyring = Keyring::open(&root, &lineage, &only(&RecordKey::singleton(Table::Keyring))?.value);
         let keyring = keyring.ok_or(InternalError("its keyring does not open"))?;
-        let (sealed_records, place) = (SealedRecords { keyring: &keyring, lineage }, keyring.buckets_record());
+        let (sealed_records, record_key) = (SealedRecords { keyring: &keyring, lineage }, keyring.buckets_record_key());
         let wrapping_keys =
-            WrappingKeys::open(sealed_records.open(&place, only(&place)?)?.expose(), &keyring, &lineage);
+            WrappingKeys::open(sealed_records.open(&record_key, only(&record_key)?)?.expose(), &keyring, &lineage);
         let wrapping_keys = wrapping_keys.ok_or(InternalError("its bucket keys do not open"))?;
         let mut keys = BTreeMap::<_, Vec<_>>::new();
-        for (place, record) in sealed.0.iter().filter(|(place, _)| place.table == Table::Key) {
-            let key: KeyRecord = sealed_records.value(place, record)?;
+        for (record_key, record) in sealed.0.iter().filter(|(record_key, _)| record_key.table == Table::Key) {
+            let key: KeyRecord = sealed_records.decode(record_key, record)?;
             keys.entry(key.id).or_default().push(key);
         }
         Ok(OpenedSnapshot { sealed, keyring, wrapping_keys, lineage, keys })
@@ -121,14 +125,17 @@ impl OpenedSnapshot {
 
     /// The key of a ciphertext, with the material of its version. None if the snapshot has no such key or version, or the version
     /// was destroyed before.
-    pub fn material(&self, ciphertext: &CiphertextHeader) -> Result<Option<(&KeyRecord, Material)>, InternalError> {
+    pub fn find_material(
+        &self,
+        ciphertext: &CiphertextHeader,
+    ) -> Result<Option<(&KeyRecord, Material)>, InternalError> {
         let opens = |key: &&KeyRecord| {
             let version = key.version(ciphertext.version).filter(|_| key.algorithm == Algorithm::Aes256Gcm);
             version.is_some_and(|version| version.material == ciphertext.material && !version.state.is_destroyed())
         };
         let Some(key) = self.keys.get(&ciphertext.key).into_iter().flatten().find(opens) else { return Ok(None) };
         let sealed_records = SealedRecords { keyring: &self.keyring, lineage: self.lineage };
-        let record = |place: &RecordKey| self.sealed.0.get(place).cloned();
+        let record = |record_key: &RecordKey| self.sealed.0.get(record_key).cloned();
         Ok(Some((key, open_material(sealed_records, &self.wrapping_keys, key, ciphertext.version, record)?)))
     }
 }

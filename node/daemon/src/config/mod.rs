@@ -3,17 +3,17 @@
 //! [`DaemonConfig::parse`] reads every setting. `deploy/clavigerd.example.toml` documents them; a test compares the
 //! two.
 
-mod place;
+mod display;
+mod error;
 mod reader;
-mod show;
 
 #[cfg(test)]
 mod tests;
 
-pub use place::{Mistake, Mistakes};
+pub use error::{ConfigFileError, ConfigFileErrors};
 
 use claviger_core::name::{Identity, NodeId, Segment};
-use reader::Reader;
+use reader::ConfigReader;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
@@ -30,9 +30,9 @@ const KEEP_BYTES: std::ops::RangeInclusive<u64> = 4 << 20..=1 << 40;
 const KEEP_DAYS_MAX: u64 = 36_500;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
-    pub node: Node,
-    pub listen: Listen,
+pub struct DaemonConfig {
+    pub node: NodeSection,
+    pub listen: ListenSection,
     pub protocols: Protocols,
     pub tls_clients: TlsFiles,
     pub tls_peers: TlsFiles,
@@ -40,21 +40,21 @@ pub struct Config {
     pub peers: BTreeMap<NodeId, String>,
     /// These identities may initialize the cluster. Once it exists, its own role bindings apply.
     pub administrators: Vec<Identity>,
-    pub unseal: Unseal,
+    pub unseal: UnsealSection,
     /// Whether unsealed nodes unseal others without custodians: `[unseal] by_peers = "clone-risk"`.
     pub by_peers: bool,
-    pub hsm: Option<Hsm>,
-    pub raft: Raft,
+    pub hsm: Option<HsmSection>,
+    pub raft: RaftSection,
     /// Whether the audit log is synced before every response, rather than within 100 ms: `[audit] strict`.
     pub strict_audit: bool,
     /// Days for which audit records are kept, 0 for ever: `[audit] keep_days`.
     pub audit_keep_days: u64,
-    pub limits: Limits,
-    pub log: Log,
+    pub limits: LimitsSection,
+    pub log: LogSection,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
+pub struct NodeSection {
     /// Never reused in a cluster.
     pub id: NodeId,
     pub data_dir: PathBuf,
@@ -65,7 +65,7 @@ pub struct Node {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listen {
+pub struct ListenSection {
     pub clients: SocketAddr,
     pub peers: SocketAddr,
     /// For Prometheus. Plain HTTP, so only on a loopback address.
@@ -97,7 +97,7 @@ pub struct TlsFiles {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unseal {
+pub enum UnsealSection {
     /// Custodians enter their shares.
     Custodians,
     /// The slot key is in this file. Only for systems without valuable data.
@@ -105,7 +105,7 @@ pub enum Unseal {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hsm {
+pub struct HsmSection {
     /// The vendor's PKCS #11 library.
     pub module: PathBuf,
     /// The label of the token.
@@ -119,7 +119,7 @@ pub struct Hsm {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Raft {
+pub struct RaftSection {
     pub heartbeat_ms: u64,
     /// A follower starts an election when it has heard nothing for a random time between these two.
     pub election_min_ms: u64,
@@ -139,7 +139,7 @@ pub struct Raft {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct LimitsSection {
     /// TLS handshakes under way on one listener. A further one evicts the oldest.
     pub handshakes: usize,
     /// Connections on one listener.
@@ -155,15 +155,15 @@ pub struct Limits {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Log {
+pub struct LogSection {
     pub format: LogFormat,
     /// The lowest level that is logged.
     pub level: &'static str,
 }
 
-impl Default for Raft {
+impl Default for RaftSection {
     fn default() -> Self {
-        Raft {
+        RaftSection {
             heartbeat_ms: 100,
             election_min_ms: 300,
             election_max_ms: 600,
@@ -177,9 +177,9 @@ impl Default for Raft {
     }
 }
 
-impl Default for Limits {
+impl Default for LimitsSection {
     fn default() -> Self {
-        Limits {
+        LimitsSection {
             handshakes: 1_024,
             connections: 4_096,
             streams_per_connection: 1_024,
@@ -197,33 +197,39 @@ pub enum LogFormat {
     Json,
 }
 
-impl Config {
+impl DaemonConfig {
     /// Reads a file and the environment's `CLAVIGERD_<SECTION>_<KEY>`.
     ///
     /// # Errors
     /// All errors at once, each with its location.
-    pub fn load(file: &Path) -> Result<Config, Mistakes> {
+    pub fn load(file: &Path) -> Result<DaemonConfig, ConfigFileErrors> {
         let text = std::fs::read_to_string(file);
-        let text = text.map_err(|e| Mistakes(vec![Mistake::of_file(file, format!("cannot be read: {e}"))]))?;
+        let text =
+            text.map_err(|e| ConfigFileErrors(vec![ConfigFileError::for_file(file, format!("cannot be read: {e}"))]))?;
         let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v)));
-        let ours = variables.filter(|(k, _)| k.starts_with(reader::PREFIX));
-        Config::read(file, &text, ours.map(|(k, v)| (k, v.to_string_lossy().into_owned())).collect())
+        let ours = variables.filter(|(k, _)| k.starts_with(reader::ENV_PREFIX));
+        DaemonConfig::parse(file, &text, ours.map(|(k, v)| (k, v.to_string_lossy().into_owned())).collect())
     }
 
     /// Reads the text of a file, and the variables that override it. An empty variable counts as unset. Paths are
     /// relative to the file's folder.
-    pub fn read(file: &Path, text: &str, variables: BTreeMap<String, String>) -> Result<Config, Mistakes> {
-        let mut r = Reader::new(file, text, variables)?;
+    pub fn parse(
+        file: &Path,
+        text: &str,
+        variables: BTreeMap<String, String>,
+    ) -> Result<DaemonConfig, ConfigFileErrors> {
+        let mut r = ConfigReader::new(file, text, variables)?;
         let config = (|| {
-            let (node, listen) = (node(&mut r), listen(&mut r));
-            let protocols = protocols(&mut r, listen.as_ref());
-            let (tls_clients, tls_peers) = (tls(&mut r, "tls.clients"), tls(&mut r, "tls.peers"));
-            let (peers, administrators) = (peers(&mut r, node.as_ref().map(|n| n.id)), administrators(&mut r));
-            let (unseal, by_peers, hsm) = (unseal(&mut r), by_peers(&mut r), hsm(&mut r));
-            let (raft, limits, log) = (raft(&mut r), limits(&mut r), log(&mut r));
-            let strict_audit = r.flag("audit", "strict", false);
-            let audit_keep_days = r.number("audit", "keep_days", Some(0), 0..=KEEP_DAYS_MAX);
-            Some(Config {
+            let (node, listen) = (read_node(&mut r), read_listen(&mut r));
+            let protocols = read_protocols(&mut r, listen.as_ref());
+            let (tls_clients, tls_peers) = (read_tls_files(&mut r, "tls.clients"), read_tls_files(&mut r, "tls.peers"));
+            let (peers, administrators) =
+                (read_peers(&mut r, node.as_ref().map(|n| n.id)), read_administrators(&mut r));
+            let (unseal, by_peers, hsm) = (read_unseal(&mut r), read_unseal_by_peers(&mut r), read_hsm(&mut r));
+            let (raft, limits, log) = (read_raft(&mut r), read_limits(&mut r), read_log(&mut r));
+            let strict_audit = r.read_bool("audit", "strict", false);
+            let audit_keep_days = r.read_number("audit", "keep_days", Some(0), 0..=KEEP_DAYS_MAX);
+            Some(DaemonConfig {
                 node: node?,
                 listen: listen?,
                 protocols: protocols?,
@@ -245,45 +251,45 @@ impl Config {
     }
 }
 
-impl Config {
+impl DaemonConfig {
     /// A warning if this node listens for peers on another address than its own line under `[peers]` names. That is
     /// right if something forwards between the two. Otherwise the node was moved, and the line is outdated.
-    pub fn told_elsewhere(&self) -> Option<String> {
-        let (told, listen) = (self.peers.get(&self.node.id)?, self.listen.peers);
-        let (host, port) = told.rsplit_once(':')?;
+    pub fn peer_address_mismatch_warning(&self) -> Option<String> {
+        let (advertised, listen) = (self.peers.get(&self.node.id)?, self.listen.peers);
+        let (host, port) = advertised.rsplit_once(':')?;
         let host = host.trim_matches(['[', ']']).parse::<IpAddr>();
         let other_port = listen.port() != 0 && port != listen.port().to_string();
         let other_host = !listen.ip().is_unspecified() && host.is_ok_and(|ip| ip != listen.ip());
         (other_port || other_host).then(|| {
             format!(
-                "this node listens for other nodes on {listen}, but its own line under [peers] names {told}: check \
+                "this node listens for other nodes on {listen}, but its own line under [peers] names {advertised}: check \
                  that other nodes reach it there"
             )
         })
     }
 }
 
-fn node(r: &mut Reader) -> Option<Node> {
-    let id = r.number("node", "id", None, 1..=u64::from(u32::MAX));
-    let (data_dir, cluster) = (r.path("node", "data_dir"), r.parsed("node", "cluster"));
-    let (region, location) = (r.parsed("node", "region"), r.optional("node", "location"));
-    Some(Node { id: NodeId(id?), data_dir: data_dir?, cluster: cluster?, region: region?, location: location? })
+fn read_node(r: &mut ConfigReader) -> Option<NodeSection> {
+    let id = r.read_number("node", "id", None, 1..=u64::from(u32::MAX));
+    let (data_dir, cluster) = (r.read_path("node", "data_dir"), r.read_name("node", "cluster"));
+    let (region, location) = (r.read_name("node", "region"), r.read_optional_name("node", "location"));
+    Some(NodeSection { id: NodeId(id?), data_dir: data_dir?, cluster: cluster?, region: region?, location: location? })
 }
 
-fn listen(r: &mut Reader) -> Option<Listen> {
-    let clients = r.address("listen", "clients", "127.0.0.1:7001");
-    let peers = r.address("listen", "peers", "127.0.0.1:7002");
-    let metrics = r.address("listen", "metrics", "127.0.0.1:7003");
-    let reflection = r.flag("listen", "reflection", false);
-    let listen = Listen { clients: clients?, peers: peers?, metrics: metrics?, reflection: reflection? };
+fn read_listen(r: &mut ConfigReader) -> Option<ListenSection> {
+    let clients = r.read_address("listen", "clients", "127.0.0.1:7001");
+    let peers = r.read_address("listen", "peers", "127.0.0.1:7002");
+    let metrics = r.read_address("listen", "metrics", "127.0.0.1:7003");
+    let reflection = r.read_bool("listen", "reflection", false);
+    let listen = ListenSection { clients: clients?, peers: peers?, metrics: metrics?, reflection: reflection? };
     let all = BTreeSet::from([listen.clients, listen.peers, listen.metrics]);
     // With port 0 the system chooses a free port, so equal addresses do not collide.
     if all.len() < 3 && all.iter().all(|a| a.port() != 0) {
-        r.refuse("listen", "peers", "clients, peers and metrics need different addresses");
+        r.reject_value("listen", "peers", "clients, peers and metrics need different addresses");
         return None;
     }
     if !listen.metrics.ip().is_loopback() {
-        r.refuse(
+        r.reject_value(
             "listen",
             "metrics",
             "metrics are served without TLS and authentication, so this must be a loopback address",
@@ -293,56 +299,56 @@ fn listen(r: &mut Reader) -> Option<Listen> {
     Some(listen)
 }
 
-fn protocols(r: &mut Reader, listen: Option<&Listen>) -> Option<Protocols> {
+fn read_protocols(r: &mut ConfigReader, listen: Option<&ListenSection>) -> Option<Protocols> {
     let mut taken: BTreeSet<SocketAddr> =
         listen.iter().flat_map(|listen| [listen.clients, listen.peers, listen.metrics]).collect();
     let [kmip, transit] = ["kmip", "transit"].map(|section| {
-        let address = r.optional_address(section, "listen")?;
+        let address = r.read_optional_address(section, "listen")?;
         if address.is_some_and(|address| address.port() != 0 && !taken.insert(address)) {
-            r.refuse(section, "listen", "another listener of this node has that address");
+            r.reject_value(section, "listen", "another listener of this node has that address");
         }
         Some(address)
     });
-    let (kmip_tls12, google) = (r.flag("kmip", "tls12", false), r.flag("listen", "google", false));
+    let (kmip_tls12, google) = (r.read_bool("kmip", "tls12", false), r.read_bool("listen", "google", false));
     Some(Protocols { kmip: kmip?, kmip_tls12: kmip_tls12?, transit: transit?, google: google? })
 }
 
-fn tls(r: &mut Reader, section: &'static str) -> Option<TlsFiles> {
-    let (ca, cert, key) = (r.path(section, "ca"), r.path(section, "cert"), r.path(section, "key"));
+fn read_tls_files(r: &mut ConfigReader, section: &'static str) -> Option<TlsFiles> {
+    let (ca, cert, key) = (r.read_path(section, "ca"), r.read_path(section, "cert"), r.read_path(section, "key"));
     Some(TlsFiles { ca: ca?, cert: cert?, key: key? })
 }
 
-fn peers(r: &mut Reader, this: Option<NodeId>) -> Option<BTreeMap<NodeId, String>> {
+fn read_peers(r: &mut ConfigReader, this: Option<NodeId>) -> Option<BTreeMap<NodeId, String>> {
     let mut peers = BTreeMap::new();
-    for (id, address) in r.all("peers") {
-        let Some(node) = canonical(&id) else {
-            r.refuse_free("peers", &id, "wanted a node's number as the key, such as 1 = \"host:7002\"");
+    for (id, address) in r.read_free_form_section("peers") {
+        let Some(node) = parse_node_id(&id) else {
+            r.reject_free_form_value("peers", &id, "wanted a node's number as the key, such as 1 = \"host:7002\"");
             continue;
         };
-        if !host_and_port(&address) {
-            r.refuse_free("peers", &id, "wanted \"host:port\"");
+        if !is_host_and_port(&address) {
+            r.reject_free_form_value("peers", &id, "wanted \"host:port\"");
         } else if peers.values().any(|other| *other == address) {
-            r.refuse_free("peers", &id, "another node has this address");
+            r.reject_free_form_value("peers", &id, "another node has this address");
         } else {
             peers.insert(node, address);
         }
     }
     if peers.len() > PEERS_MAX {
-        r.refuse_section("peers", "at most 64 nodes");
+        r.reject_section("peers", "at most 64 nodes");
     }
     if let Some(this) = this.filter(|id| !peers.contains_key(id)) {
-        r.refuse_section("peers", &format!("this node is missing: add {this} = \"host:port\""));
+        r.reject_section("peers", &format!("this node is missing: add {this} = \"host:port\""));
     }
     Some(peers)
 }
 
 /// Parses a node's number exactly as it is printed: no sign, no leading zero.
-pub(crate) fn canonical(text: &str) -> Option<NodeId> {
+pub(crate) fn parse_node_id(text: &str) -> Option<NodeId> {
     let number: u64 = text.parse().ok().filter(|n| *n > 0)?;
     (number.to_string() == text).then_some(NodeId(number))
 }
 
-fn host_and_port(address: &str) -> bool {
+fn is_host_and_port(address: &str) -> bool {
     let Some((host, port)) = address.rsplit_once(':') else { return false };
     let host_good = match host.strip_prefix('[').and_then(|h| h.strip_suffix(']')) {
         Some(inner) => inner.parse::<std::net::Ipv6Addr>().is_ok(),
@@ -351,13 +357,13 @@ fn host_and_port(address: &str) -> bool {
     host_good && port.parse::<u16>().is_ok_and(|p| p > 0)
 }
 
-fn administrators(r: &mut Reader) -> Option<Vec<Identity>> {
-    let uris = r.list("founders", "administrators")?;
+fn read_administrators(r: &mut ConfigReader) -> Option<Vec<Identity>> {
+    let uris = r.read_string_list("founders", "administrators")?;
     let parsed: Result<Vec<Identity>, _> = uris.iter().map(|u| u.parse()).collect();
     match parsed {
         Ok(list) if !list.is_empty() => Some(list),
         Ok(_) => {
-            r.refuse(
+            r.reject_value(
                 "founders",
                 "administrators",
                 "name at least one: only an administrator can initialize the cluster",
@@ -365,51 +371,51 @@ fn administrators(r: &mut Reader) -> Option<Vec<Identity>> {
             None
         }
         Err(bad) => {
-            r.refuse("founders", "administrators", &bad.to_string());
+            r.reject_value("founders", "administrators", &bad.to_string());
             None
         }
     }
 }
 
-fn unseal(r: &mut Reader) -> Option<Unseal> {
-    match r.choice("unseal", "kind", Some("custodians"), &["custodians", "static"])? {
-        "static" => r.path("unseal", "file").map(Unseal::Static),
+fn read_unseal(r: &mut ConfigReader) -> Option<UnsealSection> {
+    match r.read_choice("unseal", "kind", Some("custodians"), &["custodians", "static"])? {
+        "static" => r.read_path("unseal", "file").map(UnsealSection::Static),
         _ => {
-            r.absent("unseal", "file", "only kind = \"static\" has a file");
-            Some(Unseal::Custodians)
+            r.require_absent("unseal", "file", "only kind = \"static\" has a file");
+            Some(UnsealSection::Custodians)
         }
     }
 }
 
 /// The value `clone-risk` names the risk: a machine with a copy of a node's key and its address gets unsealed like that
 /// node.
-fn by_peers(r: &mut Reader) -> Option<bool> {
-    Some(r.choice("unseal", "by_peers", Some("never"), &["never", "clone-risk"])? == "clone-risk")
+fn read_unseal_by_peers(r: &mut ConfigReader) -> Option<bool> {
+    Some(r.read_choice("unseal", "by_peers", Some("never"), &["never", "clone-risk"])? == "clone-risk")
 }
 
 /// The outer `None`: a setting is wrong. The inner one: there is no HSM.
-fn hsm(r: &mut Reader) -> Option<Option<Hsm>> {
-    if !r.gives("hsm", &["module", "token", "key", "pin_file", "needed"]) {
+fn read_hsm(r: &mut ConfigReader) -> Option<Option<HsmSection>> {
+    if !r.has_section("hsm", &["module", "token", "key", "pin_file", "needed"]) {
         return Some(None);
     }
-    let (module, pin_file) = (r.path("hsm", "module"), r.path("hsm", "pin_file"));
-    let (token, key) = (r.text("hsm", "token"), r.text("hsm", "key"));
-    let needed = r.flag("hsm", "needed", false);
-    Some(Some(Hsm { module: module?, token: token?, key: key?, pin_file: pin_file?, needed: needed? }))
+    let (module, pin_file) = (r.read_path("hsm", "module"), r.read_path("hsm", "pin_file"));
+    let (token, key) = (r.read_string("hsm", "token"), r.read_string("hsm", "key"));
+    let needed = r.read_bool("hsm", "needed", false);
+    Some(Some(HsmSection { module: module?, token: token?, key: key?, pin_file: pin_file?, needed: needed? }))
 }
 
-fn raft(r: &mut Reader) -> Option<Raft> {
-    let usual = Raft::default();
-    let heartbeat_ms = r.number("raft", "heartbeat_ms", Some(usual.heartbeat_ms), 10..=10_000);
-    let election_min_ms = r.number("raft", "election_min_ms", Some(usual.election_min_ms), 20..=60_000);
-    let election_max_ms = r.number("raft", "election_max_ms", Some(usual.election_max_ms), 30..=120_000);
-    let snapshot_entries = r.number("raft", "snapshot_entries", Some(usual.snapshot_entries), 10..=10_000_000);
-    let chunk_bytes = r.number("raft", "snapshot_chunk_bytes", Some(usual.snapshot_chunk_bytes), CHUNK_BYTES);
-    let keep_entries = r.number("raft", "keep_entries", Some(usual.keep_entries), 0..=10_000_000);
-    let keep_bytes = r.number("raft", "keep_bytes", Some(usual.keep_bytes), KEEP_BYTES);
-    let keep_entries_max = r.number("raft", "keep_entries_max", Some(usual.keep_entries_max), 0..=10_000_000);
-    let keep_bytes_max = r.number("raft", "keep_bytes_max", Some(usual.keep_bytes_max), KEEP_BYTES);
-    let raft = Raft {
+fn read_raft(r: &mut ConfigReader) -> Option<RaftSection> {
+    let defaults = RaftSection::default();
+    let heartbeat_ms = r.read_number("raft", "heartbeat_ms", Some(defaults.heartbeat_ms), 10..=10_000);
+    let election_min_ms = r.read_number("raft", "election_min_ms", Some(defaults.election_min_ms), 20..=60_000);
+    let election_max_ms = r.read_number("raft", "election_max_ms", Some(defaults.election_max_ms), 30..=120_000);
+    let snapshot_entries = r.read_number("raft", "snapshot_entries", Some(defaults.snapshot_entries), 10..=10_000_000);
+    let chunk_bytes = r.read_number("raft", "snapshot_chunk_bytes", Some(defaults.snapshot_chunk_bytes), CHUNK_BYTES);
+    let keep_entries = r.read_number("raft", "keep_entries", Some(defaults.keep_entries), 0..=10_000_000);
+    let keep_bytes = r.read_number("raft", "keep_bytes", Some(defaults.keep_bytes), KEEP_BYTES);
+    let keep_entries_max = r.read_number("raft", "keep_entries_max", Some(defaults.keep_entries_max), 0..=10_000_000);
+    let keep_bytes_max = r.read_number("raft", "keep_bytes_max", Some(defaults.keep_bytes_max), KEEP_BYTES);
+    let raft = RaftSection {
         heartbeat_ms: heartbeat_ms?,
         election_min_ms: election_min_ms?,
         election_max_ms: election_max_ms?,
@@ -421,7 +427,7 @@ fn raft(r: &mut Reader) -> Option<Raft> {
         keep_bytes_max: keep_bytes_max?,
     };
     if raft.election_min_ms < 2 * raft.heartbeat_ms {
-        r.refuse(
+        r.reject_value(
             "raft",
             "election_min_ms",
             "wanted at least twice heartbeat_ms: else one lost heartbeat starts an election",
@@ -429,31 +435,31 @@ fn raft(r: &mut Reader) -> Option<Raft> {
         return None;
     }
     if raft.election_max_ms < raft.election_min_ms + raft.election_min_ms / 4 {
-        let why = "wanted at least a quarter more than election_min_ms: else elections can fail again and again";
-        r.refuse("raft", "election_max_ms", why);
+        let message = "wanted at least a quarter more than election_min_ms: else elections can fail again and again";
+        r.reject_value("raft", "election_max_ms", message);
         return None;
     }
     if raft.keep_entries_max < raft.keep_entries {
-        r.refuse("raft", "keep_entries_max", "wanted at least keep_entries, which are always kept");
+        r.reject_value("raft", "keep_entries_max", "wanted at least keep_entries, which are always kept");
         return None;
     }
     if raft.keep_bytes_max < raft.keep_bytes {
-        r.refuse("raft", "keep_bytes_max", "wanted at least keep_bytes, which are always kept");
+        r.reject_value("raft", "keep_bytes_max", "wanted at least keep_bytes, which are always kept");
         return None;
     }
     Some(raft)
 }
 
-fn limits(r: &mut Reader) -> Option<Limits> {
-    let usual = Limits::default();
-    let mut count = |key, default: usize, most| r.number("limits", key, Some(default as u64), 1..=most);
-    let handshakes = count("handshakes", usual.handshakes, 65_536);
-    let connections = count("connections", usual.connections, 1_000_000);
-    let streams = count("streams_per_connection", usual.streams_per_connection as usize, 65_536);
-    let requests = count("requests_in_flight", usual.requests_in_flight, 1_000_000);
-    let threads = r.number("limits", "threads", Some(usual.threads as u64), 0..=1_024);
-    let age = r.number("limits", "connection_age_seconds", Some(usual.connection_age_seconds), 0..=31_536_000);
-    Some(Limits {
+fn read_limits(r: &mut ConfigReader) -> Option<LimitsSection> {
+    let defaults = LimitsSection::default();
+    let mut count = |key, default: usize, max| r.read_number("limits", key, Some(default as u64), 1..=max);
+    let handshakes = count("handshakes", defaults.handshakes, 65_536);
+    let connections = count("connections", defaults.connections, 1_000_000);
+    let streams = count("streams_per_connection", defaults.streams_per_connection as usize, 65_536);
+    let requests = count("requests_in_flight", defaults.requests_in_flight, 1_000_000);
+    let threads = r.read_number("limits", "threads", Some(defaults.threads as u64), 0..=1_024);
+    let age = r.read_number("limits", "connection_age_seconds", Some(defaults.connection_age_seconds), 0..=31_536_000);
+    Some(LimitsSection {
         connection_age_seconds: age?,
         handshakes: usize::try_from(handshakes?).ok()?,
         connections: usize::try_from(connections?).ok()?,
@@ -463,9 +469,9 @@ fn limits(r: &mut Reader) -> Option<Limits> {
     })
 }
 
-fn log(r: &mut Reader) -> Option<Log> {
-    let format = r.choice("log", "format", Some("text"), &["text", "json"]);
-    let level = r.choice("log", "level", Some("info"), &["error", "warn", "info", "debug", "trace"]);
+fn read_log(r: &mut ConfigReader) -> Option<LogSection> {
+    let format = r.read_choice("log", "format", Some("text"), &["text", "json"]);
+    let level = r.read_choice("log", "level", Some("info"), &["error", "warn", "info", "debug", "trace"]);
     let format = if format? == "json" { LogFormat::Json } else { LogFormat::Text };
-    Some(Log { format, level: level? })
+    Some(LogSection { format, level: level? })
 }

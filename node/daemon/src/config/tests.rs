@@ -23,39 +23,39 @@ key = "peer.key"
 administrators = ["spiffe://acme.example/claviger/operator/root"]
 "#;
 
-fn read(text: &str, variables: &[(&str, &str)]) -> Result<Config, String> {
+fn parse_config(text: &str, variables: &[(&str, &str)]) -> Result<DaemonConfig, String> {
     let variables = variables.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
-    Config::read(Path::new("/etc/d.toml"), text, variables).map_err(|m| m.to_string())
+    DaemonConfig::parse(Path::new("/etc/d.toml"), text, variables).map_err(|m| m.to_string())
 }
 
 /// The errors that the good file has after this replacement.
-fn with(old: &str, new: &str) -> String {
+fn errors_after_replacing(old: &str, new: &str) -> String {
     assert!(GOOD.contains(old), "{old}");
-    read(&GOOD.replace(old, new), &[]).expect_err(new)
+    parse_config(&GOOD.replace(old, new), &[]).expect_err(new)
 }
 
 #[test]
-fn a_short_file_has_sensible_defaults_and_paths_beside_it() {
-    let config = read(GOOD, &[]).unwrap();
+fn minimal_file_gets_defaults_and_paths_relative_to_its_folder() {
+    let config = parse_config(GOOD, &[]).unwrap();
     assert_eq!(config.node.data_dir, Path::new("/etc/data"));
     assert_eq!(config.tls_clients.cert, Path::new("/etc/claviger/server.pem"));
     assert_eq!(config.peers[&NodeId(3)], "[fd00::3]:7002");
-    assert_eq!((config.raft.heartbeat_ms, config.unseal.clone()), (100, Unseal::Custodians));
+    assert_eq!((config.raft.heartbeat_ms, config.unseal.clone()), (100, UnsealSection::Custodians));
     assert!(config.listen.metrics.ip().is_loopback() && !config.listen.reflection);
 }
 
 #[test]
-fn what_is_printed_reads_back_as_the_same() {
+fn printed_config_parses_to_the_same_config() {
     let text = format!(
         "{GOOD}[unseal]\nkind = \"static\"\nfile = \"slot.key\"\n[log]\nformat = \"json\"\n\
          [hsm]\nmodule = \"/usr/lib/hsm.so\"\ntoken = \"A \\\"B\"\nkey = \"k\"\npin_file = \"pin\"\nneeded = true\n"
     );
-    let config = read(&text, &[]).unwrap();
-    assert_eq!(read(&config.to_string(), &[]).unwrap(), config);
+    let config = parse_config(&text, &[]).unwrap();
+    assert_eq!(parse_config(&config.to_string(), &[]).unwrap(), config);
 }
 
 #[test]
-fn the_environment_wins() {
+fn environment_variables_override_the_file() {
     let variables = [
         ("CLAVIGERD_NODE_ID", "2"),
         ("CLAVIGERD_TLS_CLIENTS_KEY", "/run/key"),
@@ -63,14 +63,14 @@ fn the_environment_wins() {
         ("CLAVIGERD_LISTEN_REFLECTION", "true"),
         ("CLAVIGERD_FOUNDERS_ADMINISTRATORS", "spiffe://a/claviger/operator/x, spiffe://a/claviger/operator/y"),
     ];
-    let config = read(GOOD, &variables).unwrap();
+    let config = parse_config(GOOD, &variables).unwrap();
     assert_eq!((config.node.id, config.peers[&NodeId(2)].as_str()), (NodeId(2), "10.0.0.2:1"));
     assert_eq!(config.tls_clients.key, Path::new("/run/key"));
     assert_eq!((config.administrators.len(), config.listen.reflection), (2, true));
 }
 
 #[test]
-fn variables_that_nobody_has_typed_say_nothing() {
+fn variables_of_several_kubernetes_services_and_empty_ones_are_ignored() {
     let services = ["CLAVIGERD", "CLAVIGERD_PEERS", "CLAVIGERD_0"].map(|service| {
         [
             (format!("{service}_SERVICE_HOST"), "10.0.0.9"),
@@ -83,18 +83,18 @@ fn variables_that_nobody_has_typed_say_nothing() {
             (format!("{service}_PORT_7001_TCP_ADDR"), "10.0.0.9"),
         ]
     });
-    let made: Vec<(&str, &str)> = services.iter().flatten().map(|(name, value)| (name.as_str(), *value)).collect();
-    assert_eq!(read(GOOD, &made), read(GOOD, &[]));
-    assert_eq!(read(GOOD, &[("CLAVIGERD_NODE_ID", ""), ("CLAVIGERD_LOG_LEVEL", "")]), read(GOOD, &[]));
+    let injected: Vec<(&str, &str)> = services.iter().flatten().map(|(name, value)| (name.as_str(), *value)).collect();
+    assert_eq!(parse_config(GOOD, &injected), parse_config(GOOD, &[]));
+    assert_eq!(parse_config(GOOD, &[("CLAVIGERD_NODE_ID", ""), ("CLAVIGERD_LOG_LEVEL", "")]), parse_config(GOOD, &[]));
 }
 
 #[test]
-fn a_node_that_tells_others_another_address_than_it_listens_on_is_found_out() {
-    let told = |listen: &str, own: &str| {
+fn config_warns_if_advertised_and_listen_addresses_differ() {
+    let warning_for = |listen: &str, own: &str| {
         let text = GOOD
             .replace("10.0.0.1:7002", own)
             .replace("[tls.clients]", &format!("[listen]\npeers = \"{listen}\"\n[tls.clients]"));
-        read(&text, &[]).unwrap().told_elsewhere()
+        parse_config(&text, &[]).unwrap().peer_address_mismatch_warning()
     };
     for (listen, own) in [
         ("10.0.0.1:7002", "10.0.0.1:7002"),
@@ -103,38 +103,41 @@ fn a_node_that_tells_others_another_address_than_it_listens_on_is_found_out() {
         ("[fd00::1]:7002", "[fd00::1]:7002"),
         ("127.0.0.1:0", "127.0.0.1:7002"),
     ] {
-        assert_eq!(told(listen, own), None);
+        assert_eq!(warning_for(listen, own), None);
     }
     for (listen, own) in [("0.0.0.0:7004", "10.0.0.1:7002"), ("10.0.0.5:7002", "10.0.0.1:7002")] {
-        let why = told(listen, own).unwrap();
-        assert!(why.contains(listen) && why.contains(own), "{why}");
+        let warning = warning_for(listen, own).unwrap();
+        assert!(warning.contains(listen) && warning.contains(own), "{warning}");
     }
 }
 
 #[test]
-fn refuses_a_typo_and_names_what_was_meant() {
+fn refuses_a_typo_and_suggests_the_right_name() {
     assert_eq!(
-        with("data_dir", "datadir"),
+        errors_after_replacing("data_dir", "datadir"),
         "/etc/d.toml:1: node.data_dir: missing; wanted a path\n\
         /etc/d.toml:3: node.datadir: no such key; did you mean node.data_dir?"
     );
     let raft = format!("{GOOD}[raft]\nheartbeat_ms = 100\nheartbaet_ms = 3\n");
     assert_eq!(
-        read(&raft, &[]).unwrap_err(),
+        parse_config(&raft, &[]).unwrap_err(),
         "/etc/d.toml:22: raft.heartbaet_ms: no such key; did you mean raft.heartbeat_ms?"
     );
     assert_eq!(
-        read(&format!("{GOOD}[limit]\n"), &[]).unwrap_err(),
+        parse_config(&format!("{GOOD}[limit]\n"), &[]).unwrap_err(),
         "/etc/d.toml:20: limit: no such section; did you mean limits?"
     );
-    assert_eq!(read(&format!("xyzzyplugh = 1\n{GOOD}"), &[]).unwrap_err(), "/etc/d.toml:1: xyzzyplugh: no such key");
-    let said = read(GOOD, &[("CLAVIGERD_NODE_IDD", "1")]).unwrap_err();
-    assert_eq!(said, "environment variable CLAVIGERD_NODE_IDD: no such setting; did you mean CLAVIGERD_NODE_ID?");
+    assert_eq!(
+        parse_config(&format!("xyzzyplugh = 1\n{GOOD}"), &[]).unwrap_err(),
+        "/etc/d.toml:1: xyzzyplugh: no such key"
+    );
+    let message = parse_config(GOOD, &[("CLAVIGERD_NODE_IDD", "1")]).unwrap_err();
+    assert_eq!(message, "environment variable CLAVIGERD_NODE_IDD: no such setting; did you mean CLAVIGERD_NODE_ID?");
 }
 
 #[test]
 fn refuses_wrong_values_with_their_line_and_never_echoes_them() {
-    for (old, new, said) in [
+    for (old, new, message) in [
         ("id = 1", "id = 0", "/etc/d.toml:2: node.id: wanted a whole number from 1 to 4294967295"),
         ("id = 1", "id = -1", "/etc/d.toml:2: node.id: wanted a whole number from 1 to 4294967295"),
         ("id = 1", "id = \"1\"", "/etc/d.toml:2: node.id: wanted a whole number from 1 to 4294967295"),
@@ -170,15 +173,15 @@ fn refuses_wrong_values_with_their_line_and_never_echoes_them() {
             node, operator, custodian, service",
         ),
     ] {
-        assert_eq!(with(old, new), said);
+        assert_eq!(errors_after_replacing(old, new), message);
     }
-    let said = read(GOOD, &[("CLAVIGERD_NODE_ID", "hunter2")]).unwrap_err();
-    assert_eq!(said, "environment variable CLAVIGERD_NODE_ID: node.id: wanted a whole number from 1 to 4294967295");
+    let message = parse_config(GOOD, &[("CLAVIGERD_NODE_ID", "hunter2")]).unwrap_err();
+    assert_eq!(message, "environment variable CLAVIGERD_NODE_ID: node.id: wanted a whole number from 1 to 4294967295");
 }
 
 #[test]
-fn refuses_settings_that_do_not_go_together() {
-    for (more, said) in [
+fn refuses_inconsistent_settings() {
+    for (more, message) in [
         (
             "[raft]\nelection_min_ms = 150\n",
             "/etc/d.toml:21: raft.election_min_ms: wanted at least twice heartbeat_ms: else one lost heartbeat starts \
@@ -205,12 +208,12 @@ fn refuses_settings_that_do_not_go_together() {
         ("[log]\nlevel = \"loud\"\n", "/etc/d.toml:21: log.level: wanted one of error, warn, info, debug, trace"),
         ("[limits]\nhandshakes = 0\n", "/etc/d.toml:21: limits.handshakes: wanted a whole number from 1 to 65536"),
     ] {
-        assert_eq!(read(&format!("{GOOD}{more}"), &[]).unwrap_err(), said);
+        assert_eq!(parse_config(&format!("{GOOD}{more}"), &[]).unwrap_err(), message);
     }
 }
 
 #[test]
-fn variables_that_are_empty_or_made_by_kubernetes_are_no_settings() {
+fn kubernetes_variables_are_ignored_only_if_their_service_exists() {
     let variables = [
         ("CLAVIGERD_NODE_ID", ""),
         ("CLAVIGERD_PORT", "tcp://10.0.0.1:7001"),
@@ -218,38 +221,38 @@ fn variables_that_are_empty_or_made_by_kubernetes_are_no_settings() {
         ("CLAVIGERD_SERVICE_HOST", "10.0.0.1"),
         ("CLAVIGERD_SERVICE_PORT_CALLERS", "7001"),
     ];
-    assert_eq!(read(GOOD, &variables).unwrap(), read(GOOD, &[]).unwrap());
+    assert_eq!(parse_config(GOOD, &variables).unwrap(), parse_config(GOOD, &[]).unwrap());
     // Without a Service of that name, the variable is an operator's mistake.
-    assert!(read(GOOD, &variables[1..2]).unwrap_err().contains("CLAVIGERD_PORT: no such setting"));
+    assert!(parse_config(GOOD, &variables[1..2]).unwrap_err().contains("CLAVIGERD_PORT: no such setting"));
 }
 
 #[test]
-fn refuses_what_is_no_toml_and_a_file_that_is_not_there() {
-    assert!(with("id = 1", "id = ").starts_with("/etc/d.toml:2: not TOML: "));
-    assert!(with("region = \"north\"", "id = 2").starts_with("/etc/d.toml:5: not TOML: "));
-    let said = Config::load(Path::new("/nowhere/d.toml")).unwrap_err().to_string();
-    assert!(said.starts_with("/nowhere/d.toml: cannot be read: "), "{said}");
+fn refuses_invalid_toml_and_a_missing_file() {
+    assert!(errors_after_replacing("id = 1", "id = ").starts_with("/etc/d.toml:2: not TOML: "));
+    assert!(errors_after_replacing("region = \"north\"", "id = 2").starts_with("/etc/d.toml:5: not TOML: "));
+    let message = DaemonConfig::load(Path::new("/nowhere/d.toml")).unwrap_err().to_string();
+    assert!(message.starts_with("/nowhere/d.toml: cannot be read: "), "{message}");
 }
 
 #[test]
-fn the_three_hosts_differ_in_their_number_only() {
+fn three_hosts_example_configs_differ_only_in_node_id() {
     let text = include_str!("../../../../deploy/three-hosts/clavigerd.toml");
     for env in [
         include_str!("../../../../deploy/three-hosts/node-1.env"),
         include_str!("../../../../deploy/three-hosts/node-2.env"),
         include_str!("../../../../deploy/three-hosts/node-3.env"),
     ] {
-        let config = read(text, &[env.trim_end().split_once('=').unwrap()]).unwrap();
+        let config = parse_config(text, &[env.trim_end().split_once('=').unwrap()]).unwrap();
         assert!(config.peers[&config.node.id].starts_with(&format!("claviger-{}.", config.node.id)));
     }
-    assert!(read(text, &[]).unwrap_err().contains("node.id: missing"));
+    assert!(parse_config(text, &[]).unwrap_err().contains("node.id: missing"));
 }
 
 #[test]
-fn the_pods_of_kubernetes_differ_in_their_number_only() {
+fn kubernetes_example_configs_differ_only_in_node_id() {
     let text = include_str!("../../../../deploy/kubernetes/clavigerd.toml");
     for number in ["1", "2", "3"] {
-        let config = read(text, &[("CLAVIGERD_NODE_ID", number)]).unwrap();
+        let config = parse_config(text, &[("CLAVIGERD_NODE_ID", number)]).unwrap();
         assert!(config.peers[&config.node.id].starts_with(&format!("claviger-{number}-0.")));
     }
 }
@@ -262,8 +265,8 @@ fn the_example_names_every_setting_and_is_valid() {
     let settings: Vec<_> =
         hsm.filter_map(|line| line.strip_prefix('#')).filter(|line| !line.starts_with(' ')).collect();
     let with_all = example.replace("[hsm]\n", &format!("[hsm]\n{}\n", settings.join("\n")));
-    let config = read(&with_all, &[]).unwrap();
-    assert!(config.hsm.is_some() && read(example, &[]).unwrap().hsm.is_none());
+    let config = parse_config(&with_all, &[]).unwrap();
+    assert!(config.hsm.is_some() && parse_config(example, &[]).unwrap().hsm.is_none());
     for line in config.to_string().lines().filter(|l| l.contains(" = ") && !l.starts_with(|c: char| c.is_ascii_digit()))
     {
         let key = line.split(" = ").next().unwrap();
@@ -275,24 +278,24 @@ fn the_example_names_every_setting_and_is_valid() {
 const RELEASED: &str = include_str!("../../../../tests/compat/clavigerd.toml");
 
 /// Section, key and value of every setting in a file.
-fn settings(text: &str) -> Vec<(String, String, toml::Value)> {
-    fn within(section: &str, table: toml::Table, all: &mut Vec<(String, String, toml::Value)>) {
+fn list_settings(text: &str) -> Vec<(String, String, toml::Value)> {
+    fn collect_settings(section: &str, table: toml::Table, all: &mut Vec<(String, String, toml::Value)>) {
         for (key, value) in table {
             match value {
-                toml::Value::Table(inner) => within(&format!("{section}.{key}"), inner, all),
+                toml::Value::Table(inner) => collect_settings(&format!("{section}.{key}"), inner, all),
                 value => all.push((section.trim_start_matches('.').to_owned(), key, value)),
             }
         }
     }
     let mut all = Vec::new();
-    within("", text.parse().unwrap(), &mut all);
+    collect_settings("", text.parse().unwrap(), &mut all);
     all
 }
 
 #[test]
 fn every_released_setting_means_what_it_did() {
-    let today = settings(&read(RELEASED, &[]).unwrap().to_string());
-    let released = settings(RELEASED);
+    let today = list_settings(&parse_config(RELEASED, &[]).unwrap().to_string());
+    let released = list_settings(RELEASED);
     let gone: Vec<_> = released.iter().filter(|setting| !today.contains(setting)).collect();
     assert!(released.len() > 40 && gone.is_empty(), "{gone:?}");
 }
@@ -304,11 +307,11 @@ fn every_released_setting_can_be_given_by_its_variable() {
         toml::Value::Array(texts) => texts.iter().filter_map(|text| text.as_str()).collect::<Vec<_>>().join(","),
         other => other.to_string(),
     };
-    let variables = settings(RELEASED).into_iter().map(|(section, key, value)| {
+    let variables = list_settings(RELEASED).into_iter().map(|(section, key, value)| {
         (format!("CLAVIGERD_{}_{key}", section.replace('.', "_")).to_uppercase(), text(&value))
     });
     let variables: BTreeMap<_, _> = variables.collect();
     // The file is empty: every setting comes from the environment.
-    let config = Config::read(Path::new("/etc/d.toml"), "", variables).unwrap();
-    assert_eq!(config, read(RELEASED, &[]).unwrap());
+    let config = DaemonConfig::parse(Path::new("/etc/d.toml"), "", variables).unwrap();
+    assert_eq!(config, parse_config(RELEASED, &[]).unwrap());
 }

@@ -1,10 +1,10 @@
 //! One KMIP connection: a request, its response, and the next.
 
-use crate::in_flight::InFlight;
-use crate::listen::{Guest, Stop, stopped};
-use claviger_core::policy::SealView;
-use claviger_kmip::{Failure, ttlv::HEAD_BYTES};
-use claviger_server::{Connection, Session};
+use crate::in_flight::InFlightLimit;
+use crate::listen::{StopSignal, VerifiedConnection, wait_for_stop};
+use claviger_core::policy::NodeSealState;
+use claviger_kmip::{KmipFailure, ttlv::HEAD_BYTES};
+use claviger_server::{ClientConnection, Session};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -14,50 +14,55 @@ use tokio::time::timeout;
 /// silent as long as it likes.
 const MESSAGE_WAIT: Duration = Duration::from_secs(30);
 
-pub async fn talk(mut guest: Guest<Connection>, session: Session, in_flight: InFlight, stop: Stop) {
+pub async fn serve_connection(
+    mut stream: VerifiedConnection<ClientConnection>,
+    session: Session,
+    in_flight: InFlightLimit,
+    stop: StopSignal,
+) {
     // An error only means that the connection has ended.
-    let _ = answer_all(&mut guest, &session, &in_flight, stop).await;
-    super::close(guest).await;
+    let _ = answer_requests(&mut stream, &session, &in_flight, stop).await;
+    super::drain_and_close(stream).await;
 }
 
-async fn answer_all(
-    guest: &mut Guest<Connection>,
+async fn answer_requests(
+    stream: &mut VerifiedConnection<ClientConnection>,
     session: &Session,
-    in_flight: &InFlight,
-    stop: Stop,
+    in_flight: &InFlightLimit,
+    stop: StopSignal,
 ) -> io::Result<()> {
-    let mut stopped = std::pin::pin!(stopped(stop));
+    let mut stopped = std::pin::pin!(wait_for_stop(stop));
     loop {
         let first = tokio::select! {
             biased;
             () = &mut stopped => return Ok(()),
-            first = guest.read_u8() => first?,
+            first = stream.read_u8() => first?,
         };
-        let request = match read_request(guest, first).await {
+        let request = match read_request(stream, first).await {
             Ok(request) => request,
-            Err(failure) => return write(guest, &claviger_kmip::refusal(session, failure)).await,
+            Err(failure) => return write_response(stream, &claviger_kmip::encode_refusal(session, failure)).await,
         };
         // A client tries its next server when it loses the connection, but not when it gets an error. A majority is often back
         // within seconds, and Ceph would keep using the closed connection.
-        if session.seal_view() != SealView::Open {
+        if session.seal_view() != NodeSealState::Open {
             return Ok(());
         }
-        let permit = in_flight.enter(session.connection.key());
+        let permit = in_flight.try_acquire(session.connection.key_hash());
         let response = match permit {
-            Some(_) => claviger_kmip::answer(session, &request).await,
-            None => claviger_kmip::refusal(session, Failure::overloaded()),
+            Some(_) => claviger_kmip::handle_request(session, &request).await,
+            None => claviger_kmip::encode_refusal(session, KmipFailure::overloaded()),
         };
-        write(guest, &response).await?;
+        write_response(stream, &response).await?;
     }
 }
 
 /// The buffer grows with the bytes that arrive, not with the length that the client claims.
-async fn read_request(from: &mut (impl AsyncRead + Unpin), first: u8) -> Result<Vec<u8>, Failure> {
-    let cut_off = || Failure::invalid_message("the request was cut off, or did not arrive within 30 s");
+async fn read_request(from: &mut (impl AsyncRead + Unpin), first: u8) -> Result<Vec<u8>, KmipFailure> {
+    let cut_off = || KmipFailure::invalid_message("the request was cut off, or did not arrive within 30 s");
     let read = async {
         let mut head = [first; HEAD_BYTES];
         from.read_exact(&mut head[1..]).await.map_err(|_| cut_off())?;
-        let (length, mut request) = (claviger_kmip::body_bytes(head)?, head.to_vec());
+        let (length, mut request) = (claviger_kmip::request_body_length(head)?, head.to_vec());
         let arrived = from.take(length as u64).read_to_end(&mut request).await;
         if arrived.is_ok_and(|bytes| bytes == length) { Ok(request) } else { Err(cut_off()) }
     };
@@ -65,9 +70,9 @@ async fn read_request(from: &mut (impl AsyncRead + Unpin), first: u8) -> Result<
 }
 
 /// In one write: libkmip reads the body from one TLS record.
-async fn write(guest: &mut Guest<Connection>, response: &[u8]) -> io::Result<()> {
-    timeout(MESSAGE_WAIT, guest.write_all(response)).await??;
-    timeout(MESSAGE_WAIT, guest.flush()).await?
+async fn write_response(stream: &mut VerifiedConnection<ClientConnection>, response: &[u8]) -> io::Result<()> {
+    timeout(MESSAGE_WAIT, stream.write_all(response)).await??;
+    timeout(MESSAGE_WAIT, stream.flush()).await?
 }
 
 #[cfg(test)]

@@ -1,13 +1,16 @@
 //! Reads all TLS files once, and builds the configurations for listeners and for calls to peers.
 
 use super::{
-    files::{FileMistake, authorities, chain, first_expiry, mistake, private_key},
-    refusals::TellsRefusals,
-    verifier::{PeerVerifier, node_identity, peer_certificate},
+    files::{
+        CredentialFileError, file_error, read_authorities, read_certificate_chain, read_earliest_expiry,
+        read_private_key,
+    },
+    refusals::RefusalLoggingVerifier,
+    verifier::{PeerVerifier, parse_node_identity, parse_peer_certificate},
 };
 use crate::{
-    config::{Config, TlsFiles},
-    line, listen,
+    config::{DaemonConfig, TlsFiles},
+    listen, peer_framing,
 };
 use claviger_core::crypto::key_encoding;
 use claviger_core::{
@@ -16,7 +19,7 @@ use claviger_core::{
     time::UnixMs,
 };
 use claviger_env::network::PeerCertificate;
-use claviger_server::{Leaf, read_leaf};
+use claviger_server::{LeafCertificate, parse_leaf_certificate};
 use rustls::{
     ClientConfig, ServerConfig,
     client::{Resumption, danger::ServerCertVerifier},
@@ -29,7 +32,7 @@ use std::{path::Path, sync::Arc};
 
 /// A listener of the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Port {
+pub enum ListenerKind {
     Clients,
     Kmip,
     Transit,
@@ -37,7 +40,7 @@ pub enum Port {
 }
 
 /// All TLS settings, from one reading of the files.
-pub struct Credentials {
+pub struct TlsCredentials {
     /// For the callers' listener.
     pub clients: Arc<ServerConfig>,
     pub kmip: Arc<ServerConfig>,
@@ -56,64 +59,71 @@ pub struct Credentials {
     peers_verifier: Arc<dyn ClientCertVerifier>,
 }
 
-impl Credentials {
+impl TlsCredentials {
     /// Reads and checks all files of a configuration.
     ///
     /// # Errors
     /// The first file that cannot be used: missing, readable by others, expired, key and certificate do not match, or
     /// not of this node.
-    pub fn load(config: &Config, now: UnixMs) -> Result<Credentials, FileMistake> {
+    pub fn load(config: &DaemonConfig, now: UnixMs) -> Result<TlsCredentials, CredentialFileError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let clients = Own::load(&config.tls_clients, now)?;
-        let peers = Own::load(&config.tls_peers, now)?;
-        clients.domain(&config.tls_clients.cert, config.node.id)?;
-        let domain = peers.domain(&config.tls_peers.cert, config.node.id)?;
-        let identity =
-            peer_certificate(&peers.chain[0], &domain).map_err(|why| mistake(&config.tls_peers.cert, why))?;
-        let callers = authorities(&config.tls_clients.ca)?;
+        let clients = NodeCertificateAndKey::load(&config.tls_clients, now)?;
+        let peers = NodeCertificateAndKey::load(&config.tls_peers, now)?;
+        clients.verified_trust_domain(&config.tls_clients.cert, config.node.id)?;
+        let domain = peers.verified_trust_domain(&config.tls_peers.cert, config.node.id)?;
+        let identity = parse_peer_certificate(&peers.chain[0], &domain)
+            .map_err(|error| file_error(&config.tls_peers.cert, error))?;
+        let callers = read_authorities(&config.tls_clients.ca)?;
         let callers = WebPkiClientVerifier::builder_with_provider(callers, provider.clone()).build();
         let callers =
-            callers.map_err(|_| mistake(&config.tls_clients.ca, "holds no CA certificate that can be used"))?;
-        let callers = TellsRefusals::new(callers, "tls.clients");
-        let nodes = peers.verifier(&config.tls_peers, &provider, &domain, now)?;
-        let strange_nodes = TellsRefusals::new(nodes.clone(), "tls.peers");
+            callers.map_err(|_| file_error(&config.tls_clients.ca, "holds no CA certificate that can be used"))?;
+        let callers = RefusalLoggingVerifier::new(callers, "tls.clients");
+        let nodes = peers.build_peer_verifier(&config.tls_peers, &provider, &domain, now)?;
+        let logging_nodes_verifier = RefusalLoggingVerifier::new(nodes.clone(), "tls.peers");
         let expiries = [
-            ("tls.clients", clients.facts.expires_at),
-            ("tls.clients.ca", first_expiry(&config.tls_clients.ca)?),
-            ("tls.peers", peers.facts.expires_at),
-            ("tls.peers.ca", first_expiry(&config.tls_peers.ca)?),
+            ("tls.clients", clients.cert_info.expires_at),
+            ("tls.clients.ca", read_earliest_expiry(&config.tls_clients.ca)?),
+            ("tls.peers", peers.cert_info.expires_at),
+            ("tls.peers.ca", read_earliest_expiry(&config.tls_peers.ca)?),
         ];
-        let for_callers =
-            |protocol, tls12| clients.clone().server(&config.tls_clients, &provider, callers.clone(), protocol, tls12);
-        Ok(Credentials {
+        let for_callers = |protocol, tls12| {
+            clients.clone().into_server_config(&config.tls_clients, &provider, callers.clone(), protocol, tls12)
+        };
+        Ok(TlsCredentials {
             clients: for_callers(listen::HTTP2, false)?,
             kmip: for_callers(listen::NO_ALPN, config.protocols.kmip_tls12)?,
             transit: for_callers(listen::NO_ALPN, false)?,
-            peers: peers.clone().server(&config.tls_peers, &provider, strange_nodes.clone(), line::PROTOCOL, false)?,
-            dial: peers.dial(&config.tls_peers, &provider, nodes)?,
+            peers: peers.clone().into_server_config(
+                &config.tls_peers,
+                &provider,
+                logging_nodes_verifier.clone(),
+                peer_framing::PROTOCOL,
+                false,
+            )?,
+            dial: peers.into_client_config(&config.tls_peers, &provider, nodes)?,
             identity,
             domain,
             expiries,
             callers_verifier: callers.clone(),
-            peers_verifier: strange_nodes,
+            peers_verifier: logging_nodes_verifier,
         })
     }
 
     /// For the next handshake at a listener.
-    pub fn server(&self, port: Port) -> Arc<ServerConfig> {
+    pub fn server_config(&self, port: ListenerKind) -> Arc<ServerConfig> {
         Arc::clone(match port {
-            Port::Clients => &self.clients,
-            Port::Kmip => &self.kmip,
-            Port::Transit => &self.transit,
-            Port::Peers => &self.peers,
+            ListenerKind::Clients => &self.clients,
+            ListenerKind::Kmip => &self.kmip,
+            ListenerKind::Transit => &self.transit,
+            ListenerKind::Peers => &self.peers,
         })
     }
 
     /// True if a handshake at this listener would accept the chain, which begins with the leaf.
-    pub(super) fn accepts(&self, port: Port, chain: &[CertificateDer<'_>]) -> bool {
+    pub(super) fn accepts_chain(&self, port: ListenerKind, chain: &[CertificateDer<'_>]) -> bool {
         let verifier = match port {
-            Port::Clients | Port::Kmip | Port::Transit => &self.callers_verifier,
-            Port::Peers => &self.peers_verifier,
+            ListenerKind::Clients | ListenerKind::Kmip | ListenerKind::Transit => &self.callers_verifier,
+            ListenerKind::Peers => &self.peers_verifier,
         };
         chain.split_first().is_some_and(|(leaf, rest)| verifier.verify_client_cert(leaf, rest, UnixTime::now()).is_ok())
     }
@@ -123,98 +133,102 @@ impl Credentials {
 ///
 /// # Errors
 /// The file is not an Ed25519 key in PKCS #8.
-pub fn identity_seed(files: &TlsFiles) -> Result<Secret32, FileMistake> {
-    let seed = key_encoding::ed25519_seed(private_key(&files.key)?.secret_der());
-    seed.ok_or_else(|| mistake(&files.key, "a node's key must be Ed25519, in PKCS #8"))
+pub fn read_identity_seed(files: &TlsFiles) -> Result<Secret32, CredentialFileError> {
+    let seed = key_encoding::ed25519_seed(read_private_key(&files.key)?.secret_der());
+    seed.ok_or_else(|| file_error(&files.key, "a node's key must be Ed25519, in PKCS #8"))
 }
 
 /// Our certificate and key for callers or for peers.
-struct Own {
+struct NodeCertificateAndKey {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    facts: Leaf,
+    cert_info: LeafCertificate,
 }
 
-impl Own {
-    fn load(files: &TlsFiles, now: UnixMs) -> Result<Own, FileMistake> {
-        let (chain, key) = (chain(&files.cert)?, private_key(&files.key)?);
-        let facts =
-            read_leaf(&chain[0]).ok_or_else(|| mistake(&files.cert, "holds no certificate that can be read"))?;
-        if facts.expires_at < now {
-            return Err(mistake(&files.cert, format!("expired at {}; renew it", facts.expires_at)));
+impl NodeCertificateAndKey {
+    fn load(files: &TlsFiles, now: UnixMs) -> Result<NodeCertificateAndKey, CredentialFileError> {
+        let (chain, key) = (read_certificate_chain(&files.cert)?, read_private_key(&files.key)?);
+        let cert_info = parse_leaf_certificate(&chain[0])
+            .ok_or_else(|| file_error(&files.cert, "holds no certificate that can be read"))?;
+        if cert_info.expires_at < now {
+            return Err(file_error(&files.cert, format!("expired at {}; renew it", cert_info.expires_at)));
         }
-        Ok(Own { chain, key, facts })
+        Ok(NodeCertificateAndKey { chain, key, cert_info })
     }
 
-    fn clone(&self) -> Own {
-        Own { chain: self.chain.clone(), key: self.key.clone_key(), facts: self.facts.clone() }
+    fn clone(&self) -> NodeCertificateAndKey {
+        NodeCertificateAndKey {
+            chain: self.chain.clone(),
+            key: self.key.clone_key(),
+            cert_info: self.cert_info.clone(),
+        }
     }
 
     /// The certificate's trust domain. Refuses a certificate that names another node than the configuration.
-    fn domain(&self, cert: &Path, configured: NodeId) -> Result<Segment, FileMistake> {
-        let (domain, claims) = node_identity(&self.facts).map_err(|why| mistake(cert, why))?;
+    fn verified_trust_domain(&self, cert: &Path, configured: NodeId) -> Result<Segment, CredentialFileError> {
+        let (domain, claims) = parse_node_identity(&self.cert_info).map_err(|error| file_error(cert, error))?;
         if claims == configured {
             return Ok(domain);
         }
-        Err(mistake(cert, format!("is the certificate of node {claims}, but node.id is {configured}")))
+        Err(file_error(cert, format!("is the certificate of node {claims}, but node.id is {configured}")))
     }
 
     /// The verifier of peers. It must accept our own certificate too: otherwise the other nodes would refuse it.
-    fn verifier(
+    fn build_peer_verifier(
         &self,
         files: &TlsFiles,
         provider: &Arc<CryptoProvider>,
         domain: &Segment,
         now: UnixMs,
-    ) -> Result<Arc<PeerVerifier>, FileMistake> {
-        let verifier = PeerVerifier::new(authorities(&files.ca)?, provider.clone(), domain.clone());
-        let verifier = verifier.map_err(|why| mistake(&files.ca, why))?;
+    ) -> Result<Arc<PeerVerifier>, CredentialFileError> {
+        let verifier = PeerVerifier::new(read_authorities(&files.ca)?, provider.clone(), domain.clone());
+        let verifier = verifier.map_err(|error| file_error(&files.ca, error))?;
         let now = UnixTime::since_unix_epoch(std::time::Duration::from_millis(now.0));
         let us = ServerName::IpAddress(std::net::IpAddr::from([127, 0, 0, 1]).into());
         let (leaf, rest) = (&self.chain[0], &self.chain[1..]);
-        let told = |e| mistake(&files.cert, format!("other nodes would not accept it: {e}"));
-        verifier.verify_server_cert(leaf, rest, &us, &[], now).map_err(told)?;
-        verifier.verify_client_cert(leaf, rest, now).map_err(told)?;
+        let to_file_error = |e| file_error(&files.cert, format!("other nodes would not accept it: {e}"));
+        verifier.verify_server_cert(leaf, rest, &us, &[], now).map_err(to_file_error)?;
+        verifier.verify_client_cert(leaf, rest, now).map_err(to_file_error)?;
         Ok(Arc::new(verifier))
     }
 
-    fn server(
+    fn into_server_config(
         self,
         files: &TlsFiles,
         provider: &Arc<CryptoProvider>,
         verifier: Arc<dyn ClientCertVerifier>,
         protocol: &[u8],
         tls12: bool,
-    ) -> Result<Arc<ServerConfig>, FileMistake> {
+    ) -> Result<Arc<ServerConfig>, CredentialFileError> {
         let versions: &[_] = if tls12 { &[&TLS13, &TLS12] } else { &[&TLS13] };
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
-        let builder = builder.map_err(|e| mistake(&files.cert, e.to_string()))?.with_client_cert_verifier(verifier);
+        let builder = builder.map_err(|e| file_error(&files.cert, e.to_string()))?.with_client_cert_verifier(verifier);
         let config = builder.with_single_cert(self.chain, self.key);
-        let mut config = config.map_err(|e| mistake(&files.key, not_a_pair(&files.cert, &e)))?;
+        let mut config = config.map_err(|e| file_error(&files.key, key_mismatch_message(&files.cert, &e)))?;
         config.alpn_protocols.extend((protocol != listen::NO_ALPN).then(|| protocol.to_vec()));
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
     }
 
-    fn dial(
+    fn into_client_config(
         self,
         files: &TlsFiles,
         provider: &Arc<CryptoProvider>,
         verifier: Arc<dyn ServerCertVerifier>,
-    ) -> Result<Arc<ClientConfig>, FileMistake> {
+    ) -> Result<Arc<ClientConfig>, CredentialFileError> {
         let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
-        let builder = builder.map_err(|e| mistake(&files.cert, e.to_string()))?;
+        let builder = builder.map_err(|e| file_error(&files.cert, e.to_string()))?;
         // rustls calls every custom verifier `dangerous`. Ours checks more than the default one.
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let config = builder.with_client_auth_cert(self.chain, self.key);
-        let mut config = config.map_err(|e| mistake(&files.key, not_a_pair(&files.cert, &e)))?;
-        config.alpn_protocols = vec![line::PROTOCOL.to_vec()];
+        let mut config = config.map_err(|e| file_error(&files.key, key_mismatch_message(&files.cert, &e)))?;
+        config.alpn_protocols = vec![peer_framing::PROTOCOL.to_vec()];
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
     }
 }
 
-fn not_a_pair(cert: &Path, e: &rustls::Error) -> String {
+fn key_mismatch_message(cert: &Path, e: &rustls::Error) -> String {
     format!("is not the key of {}: {e}", cert.display())
 }

@@ -1,8 +1,8 @@
 //! Credentials that are reloaded when their files change. If the files cannot be reloaded, the old credentials stay in
 //! use.
 
-use super::{Credentials, FileMistake};
-use crate::config::Config;
+use super::{CredentialFileError, TlsCredentials};
+use crate::config::DaemonConfig;
 use arc_swap::ArcSwap;
 use claviger_core::time::UnixMs;
 use claviger_env::clock::Clock;
@@ -21,12 +21,12 @@ use std::{
 };
 
 /// Time between two checks for changed files.
-const LOOK_MS: u64 = 5_000;
+const FILE_CHECK_MS: u64 = 5_000;
 
 pub struct LiveTls {
-    current: ArcSwap<Credentials>,
+    current: ArcSwap<TlsCredentials>,
     generation: AtomicU64,
-    config: Config,
+    config: DaemonConfig,
     clock: Arc<dyn Clock>,
     reload_failures: AtomicU64,
     reload_failed: AtomicBool,
@@ -37,14 +37,14 @@ impl LiveTls {
     ///
     /// # Errors
     /// As [`Credentials::load`].
-    pub fn load(config: &Config, clock: Arc<dyn Clock>) -> Result<Arc<LiveTls>, FileMistake> {
-        let first = Credentials::load(config, clock.now())?;
+    pub fn load(config: &DaemonConfig, clock: Arc<dyn Clock>) -> Result<Arc<LiveTls>, CredentialFileError> {
+        let first = TlsCredentials::load(config, clock.now())?;
         let (reload_failures, reload_failed) = (AtomicU64::new(0), AtomicBool::new(false));
         let (current, config) = (ArcSwap::from_pointee(first), config.clone());
         Ok(Arc::new(LiveTls { current, generation: AtomicU64::new(0), config, clock, reload_failures, reload_failed }))
     }
 
-    pub fn now(&self) -> Arc<Credentials> {
+    pub fn credentials(&self) -> Arc<TlsCredentials> {
         self.current.load_full()
     }
 
@@ -55,7 +55,7 @@ impl LiveTls {
     }
 
     /// Seconds until each certificate expires, by its setting in the configuration; negative afterwards.
-    pub fn seconds_left(&self) -> [(&'static str, i64); 4] {
+    pub fn seconds_until_expiry(&self) -> [(&'static str, i64); 4] {
         let now = self.clock.now();
         let left =
             |at: UnixMs| i64::try_from(at.0).unwrap_or(i64::MAX) / 1_000 - i64::try_from(now.0 / 1_000).unwrap_or(0);
@@ -67,24 +67,24 @@ impl LiveTls {
     /// # Errors
     /// As [`TlsCredentials::load`]; or the identity key has changed, which needs a change of the member list and is not
     /// a renewal.
-    pub fn reload(&self) -> Result<(), FileMistake> {
-        let read = self.read_again();
+    pub fn reload(&self) -> Result<(), CredentialFileError> {
+        let read = self.load_and_swap();
         self.reload_failed.store(read.is_err(), Relaxed);
         self.reload_failures.fetch_add(u64::from(read.is_err()), Relaxed);
         read
     }
 
     /// How many reloads have failed, and whether the last one succeeded.
-    pub fn reloads(&self) -> (u64, bool) {
+    pub fn reload_stats(&self) -> (u64, bool) {
         (self.reload_failures.load(Relaxed), !self.reload_failed.load(Relaxed))
     }
 
-    fn read_again(&self) -> Result<(), FileMistake> {
-        let next = Credentials::load(&self.config, self.clock.now())?;
+    fn load_and_swap(&self) -> Result<(), CredentialFileError> {
+        let next = TlsCredentials::load(&self.config, self.clock.now())?;
         if next.identity != self.current.load().identity {
-            let what = "is for another key; a renewed certificate must keep the node's key. Put the old key back before this node \
+            let message = "is for another key; a renewed certificate must keep the node's key. Put the old key back before this node \
                         stops (runbook renew-certificates)".to_owned();
-            return Err(FileMistake { file: self.config.tls_peers.cert.clone(), what });
+            return Err(CredentialFileError { file: self.config.tls_peers.cert.clone(), message });
         }
         self.current.store(Arc::new(next));
         self.generation.fetch_add(1, Release);
@@ -92,15 +92,15 @@ impl LiveTls {
     }
 
     /// Reloads the files when one of them has changed, or on `hangup`, and tells `reloaded` whether that has failed. Never ends.
-    pub async fn follow(self: Arc<Self>, mut hangup: tokio::signal::unix::Signal, reloaded: impl Fn(bool)) {
-        let mut seen = self.marks();
+    pub async fn watch_files(self: Arc<Self>, mut hangup: tokio::signal::unix::Signal, reloaded: impl Fn(bool)) {
+        let mut seen = self.file_stamps();
         loop {
             tokio::select! {
                 biased;
                 _ = hangup.recv() => {}
-                () = tokio::time::sleep(Duration::from_millis(LOOK_MS)) => if self.marks() == seen { continue },
+                () = tokio::time::sleep(Duration::from_millis(FILE_CHECK_MS)) => if self.file_stamps() == seen { continue },
             }
-            seen = self.marks();
+            seen = self.file_stamps();
             let read = self.reload();
             reloaded(read.is_err());
             match read {
@@ -114,14 +114,14 @@ impl LiveTls {
     }
 
     /// Inode, change time and size of each file: one of them differs after a change.
-    fn marks(&self) -> Vec<Option<(u64, i64, i64, u64)>> {
-        let Config { tls_clients, tls_peers, .. } = &self.config;
+    fn file_stamps(&self) -> Vec<Option<(u64, i64, i64, u64)>> {
+        let DaemonConfig { tls_clients, tls_peers, .. } = &self.config;
         let files = [tls_clients, tls_peers].into_iter().flat_map(|t| [&t.ca, &t.cert, &t.key]);
-        files.map(|f| mark(f)).collect()
+        files.map(|f| file_stamp(f)).collect()
     }
 }
 
-fn mark(file: &Path) -> Option<(u64, i64, i64, u64)> {
+fn file_stamp(file: &Path) -> Option<(u64, i64, i64, u64)> {
     let m = fs::metadata(file).ok()?;
     Some((m.ino(), m.ctime(), m.ctime_nsec(), m.size()))
 }

@@ -11,13 +11,13 @@ mod refusals;
 mod verifier;
 
 #[cfg(test)]
-pub(crate) mod forge;
+pub(crate) mod test_certs;
 #[cfg(test)]
 mod tests;
 
-pub use credentials::{Credentials, Port, identity_seed};
+pub use credentials::{ListenerKind, TlsCredentials, read_identity_seed};
 pub use expiry_warnings::ExpiryWarnings;
-pub use files::{FileMistake, pin, static_slot, ticket};
+pub use files::{CredentialFileError, read_join_ticket, read_pin, read_static_slot_key};
 pub use live::LiveTls;
 pub use proven_chain::ProvenChain;
-pub use verifier::peer_certificate;
+pub use verifier::parse_peer_certificate;

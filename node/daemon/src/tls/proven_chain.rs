@@ -1,7 +1,7 @@
 //! The certificates of an open connection. They are verified again after each reload, so that the connections of a removed
 //! authority end.
 
-use super::{LiveTls, Port};
+use super::{ListenerKind, LiveTls};
 use rustls::CommonState;
 use rustls_pki_types::CertificateDer;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 pub struct ProvenChain {
     chain: Vec<CertificateDer<'static>>,
     tls: Arc<LiveTls>,
-    port: Port,
+    port: ListenerKind,
     /// The generation of the credentials that last accepted the chain.
     accepted_by: AtomicU64,
 }
 
 impl ProvenChain {
     /// `generation` is that of [`LiveTls`] before the handshake began.
-    pub fn new(connection: &CommonState, tls: Arc<LiveTls>, port: Port, generation: u64) -> ProvenChain {
+    pub fn new(connection: &CommonState, tls: Arc<LiveTls>, port: ListenerKind, generation: u64) -> ProvenChain {
         let chain = connection.peer_certificates().unwrap_or_default().to_vec();
         ProvenChain { chain, tls, port, accepted_by: AtomicU64::new(generation) }
     }
@@ -28,7 +28,7 @@ impl ProvenChain {
         if self.accepted_by.load(Relaxed) == generation {
             return true;
         }
-        let accepted = self.tls.now().accepts(self.port, &self.chain);
+        let accepted = self.tls.credentials().accepts_chain(self.port, &self.chain);
         if accepted {
             self.accepted_by.store(generation, Relaxed);
         }

@@ -12,39 +12,39 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The maximum number of log lines until the certificates are reloaded.
-const TOLD_MAX: usize = 32;
+const LOGGED_MAX: usize = 32;
 
 /// Passes certificates to another verifier, and logs what that one refuses.
 #[derive(Debug)]
-pub(super) struct TellsRefusals {
+pub(super) struct RefusalLoggingVerifier {
     verifier: Arc<dyn ClientCertVerifier>,
     /// The section of the configuration that names the authorities.
     section: &'static str,
-    told: Mutex<BTreeSet<String>>,
+    logged: Mutex<BTreeSet<String>>,
 }
 
-impl TellsRefusals {
+impl RefusalLoggingVerifier {
     pub(super) fn new(verifier: Arc<dyn ClientCertVerifier>, section: &'static str) -> Arc<Self> {
-        Arc::new(TellsRefusals { verifier, section, told: Mutex::default() })
+        Arc::new(RefusalLoggingVerifier { verifier, section, logged: Mutex::default() })
     }
 
     /// Issuer and URIs of a refused certificate, unless it was logged for this cause. Certificates of an unknown issuer count as
     /// one, since a stranger can make any number of them.
-    fn news(&self, der: &[u8], why: &Error) -> Option<(String, String)> {
+    fn first_refusal_to_log(&self, der: &[u8], error: &Error) -> Option<(String, String)> {
         let fields = CertificateFields::from_der(der)?;
         let (issuer, uri) = (fields.issuer(), fields.uris().collect::<Vec<_>>().join(" "));
-        let owner = if has_expired(why) { uri.as_str() } else { "" };
-        let mut told = self.told.lock();
-        let is_new = told.len() < TOLD_MAX && told.insert(format!("{issuer} {owner}"));
+        let owner = if is_expiry_error(error) { uri.as_str() } else { "" };
+        let mut logged = self.logged.lock();
+        let is_new = logged.len() < LOGGED_MAX && logged.insert(format!("{issuer} {owner}"));
         is_new.then_some((issuer, uri))
     }
 }
 
-fn has_expired(why: &Error) -> bool {
-    matches!(why, Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }))
+fn is_expiry_error(error: &Error) -> bool {
+    matches!(error, Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }))
 }
 
-impl ClientCertVerifier for TellsRefusals {
+impl ClientCertVerifier for RefusalLoggingVerifier {
     fn offer_client_auth(&self) -> bool {
         self.verifier.offer_client_auth()
     }
@@ -65,10 +65,10 @@ impl ClientCertVerifier for TellsRefusals {
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.verifier.verify_client_cert(end_entity, intermediates, now);
         if let Err(why) = &verified
-            && let Some((issuer, uri)) = self.news(end_entity, why)
+            && let Some((issuer, uri)) = self.first_refusal_to_log(end_entity, why)
         {
             // Quoted, because a stranger chose the names.
-            if has_expired(why) {
+            if is_expiry_error(why) {
                 tracing::warn!(?uri, ?issuer, %why, "refused a certificate that has expired; `claviger cert renew` renews it");
             } else {
                 let section = self.section;
@@ -104,28 +104,28 @@ impl ClientCertVerifier for TellsRefusals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::forge::Authority;
+    use crate::tls::test_certs::TestAuthority;
     use rustls::{RootCertStore, crypto::aws_lc_rs, server::WebPkiClientVerifier};
     use rustls_pki_types::pem::PemObject;
 
     #[test]
-    fn each_issuer_is_told_once_and_strangers_do_not_fill_the_log() {
-        let ours = Authority::new();
+    fn refused_issuer_is_logged_once_and_the_log_is_bounded() {
+        let ours = TestAuthority::new();
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ours.pem.as_bytes()).unwrap()).unwrap();
         let provider = Arc::new(aws_lc_rs::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build().unwrap();
-        let tells = TellsRefusals::new(verifier, "tls.clients");
-        let shown = |authority: &Authority| {
-            let cert = CertificateDer::from_pem_slice(authority.node(1).cert.as_bytes()).unwrap();
-            tells.verify_client_cert(&cert, &[], UnixTime::now()).is_ok()
+        let logging = RefusalLoggingVerifier::new(verifier, "tls.clients");
+        let is_accepted = |authority: &TestAuthority| {
+            let cert = CertificateDer::from_pem_slice(authority.issue_node_certificate(1).cert.as_bytes()).unwrap();
+            logging.verify_client_cert(&cert, &[], UnixTime::now()).is_ok()
         };
-        assert!(shown(&ours) && tells.told.lock().is_empty());
-        let other = Authority::new();
-        assert!(!shown(&other) && !shown(&other));
-        assert_eq!(tells.told.lock().len(), 1);
-        *tells.told.lock() = (0..TOLD_MAX).map(|n| n.to_string()).collect();
-        assert!(!shown(&other));
-        assert_eq!(tells.told.lock().len(), TOLD_MAX);
+        assert!(is_accepted(&ours) && logging.logged.lock().is_empty());
+        let other = TestAuthority::new();
+        assert!(!is_accepted(&other) && !is_accepted(&other));
+        assert_eq!(logging.logged.lock().len(), 1);
+        *logging.logged.lock() = (0..LOGGED_MAX).map(|n| n.to_string()).collect();
+        assert!(!is_accepted(&other));
+        assert_eq!(logging.logged.lock().len(), LOGGED_MAX);
     }
 }

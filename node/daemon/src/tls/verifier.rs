@@ -1,10 +1,10 @@
 //! Verifies that a certificate belongs to a node: issued by the peers' authority, with an Ed25519 key, and with exactly
 //! one URI, which names a node of our own trust domain. DNS names are not checked: addresses change, identities do not.
 
-use crate::config::canonical;
+use crate::config::parse_node_id;
 use claviger_core::name::{Identity, IdentityKind, NodeId, Segment};
 use claviger_env::network::PeerCertificate;
-use claviger_server::{Leaf, read_leaf};
+use claviger_server::{LeafCertificate, parse_leaf_certificate};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
     client::{
@@ -24,24 +24,24 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// Why it is not the certificate of a node in `domain`.
-pub fn peer_certificate(der: &[u8], domain: &Segment) -> Result<PeerCertificate, &'static str> {
-    let facts = read_leaf(der).ok_or("the certificate cannot be read")?;
-    let (of, claims) = node_identity(&facts)?;
-    if of != *domain {
+pub fn parse_peer_certificate(der: &[u8], domain: &Segment) -> Result<PeerCertificate, &'static str> {
+    let cert_info = parse_leaf_certificate(der).ok_or("the certificate cannot be read")?;
+    let (certificate_domain, claimed_id) = parse_node_identity(&cert_info)?;
+    if certificate_domain != *domain {
         return Err("the certificate is of another trust domain");
     }
-    let key = facts.ed25519.ok_or("a node's key must be Ed25519")?;
-    Ok(PeerCertificate { key, claims })
+    let key = cert_info.ed25519.ok_or("a node's key must be Ed25519")?;
+    Ok(PeerCertificate { key, claimed_id })
 }
 
 /// The trust domain and the number in a node's only URI.
-pub(super) fn node_identity(facts: &Leaf) -> Result<(Segment, NodeId), &'static str> {
-    let [uri] = facts.uris.as_slice() else { return Err("a node's certificate needs exactly one URI name") };
+pub(super) fn parse_node_identity(cert_info: &LeafCertificate) -> Result<(Segment, NodeId), &'static str> {
+    let [uri] = cert_info.uris.as_slice() else { return Err("a node's certificate needs exactly one URI name") };
     let identity: Identity = uri.parse().map_err(|_| "its URI is not spiffe://{domain}/claviger/node/{number}")?;
     if identity.kind != IdentityKind::Node {
         return Err("the certificate is not a node's");
     }
-    let number = canonical(identity.name.as_str()).ok_or("its URI does not end in a node's number")?;
+    let number = parse_node_id(identity.name.as_str()).ok_or("its URI does not end in a node's number")?;
     Ok((identity.domain, number))
 }
 
@@ -66,12 +66,12 @@ impl PeerVerifier {
         Ok(PeerVerifier { roots, callers, provider, domain })
     }
 
-    fn is_node(&self, cert: &CertificateDer<'_>) -> Result<(), Error> {
+    fn check_is_node(&self, cert: &CertificateDer<'_>) -> Result<(), Error> {
         let refused = |_| Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
-        peer_certificate(cert, &self.domain).map(|_| ()).map_err(refused)
+        parse_peer_certificate(cert, &self.domain).map(|_| ()).map_err(refused)
     }
 
-    fn signed(
+    fn verify_handshake_signature(
         &self,
         message: &[u8],
         cert: &CertificateDer<'_>,
@@ -93,7 +93,7 @@ impl ServerCertVerifier for PeerVerifier {
         let cert = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&cert, &self.roots, intermediates, now, algorithms)?;
-        self.is_node(end_entity)?;
+        self.check_is_node(end_entity)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -103,7 +103,7 @@ impl ServerCertVerifier for PeerVerifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(no_tls12())
+        Err(tls12_unsupported_error())
     }
 
     fn verify_tls13_signature(
@@ -112,7 +112,7 @@ impl ServerCertVerifier for PeerVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed(message, cert, signature)
+        self.verify_handshake_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -132,7 +132,7 @@ impl ClientCertVerifier for PeerVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.callers.verify_client_cert(end_entity, intermediates, now)?;
-        self.is_node(end_entity)?;
+        self.check_is_node(end_entity)?;
         Ok(verified)
     }
 
@@ -142,7 +142,7 @@ impl ClientCertVerifier for PeerVerifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(no_tls12())
+        Err(tls12_unsupported_error())
     }
 
     fn verify_tls13_signature(
@@ -151,7 +151,7 @@ impl ClientCertVerifier for PeerVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed(message, cert, signature)
+        self.verify_handshake_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -160,6 +160,6 @@ impl ClientCertVerifier for PeerVerifier {
 }
 
 /// Never called: all our configurations allow TLS 1.3 only.
-fn no_tls12() -> Error {
+fn tls12_unsupported_error() -> Error {
     Error::General("nodes speak TLS 1.3 only".into())
 }

@@ -1,34 +1,34 @@
 //! How a ledger starts: what is read and checked first, and which tasks run from then on.
 
-use super::{Ledger, Parts};
-use crate::background::Keeper;
+use super::{Ledger, LedgerParts};
+use crate::background::BackgroundTasks;
 use crate::connectivity::Connectivity;
 use crate::corruption_checker::CorruptionChecker;
 use crate::discovery::Discovery;
-use crate::install::Installer;
-use crate::leaders::Leaders;
-use crate::machine::{LoadFailed, Machine, lineage_of, readable_level};
+use crate::install::SnapshotInstaller;
+use crate::leader_tracker::LeaderTracker;
+use crate::machine::{LoadFailed, StateMachine, compute_lineage, read_supported_feature_level};
 use crate::membership_reconciler::MembershipReconciler;
-use crate::node_files::{Found, NodeFiles};
-use crate::old_keys::OldKeys;
-use crate::peer_handler::PeerHandler;
+use crate::node_files::{FolderContents, NodeFiles};
+use crate::old_keys::OldKeyRemover;
+use crate::peer_handler::LedgerFrameHandler;
 use crate::peers::Peers;
 use crate::propose::Proposer;
-use crate::purge::{Bounds, Purger};
+use crate::purge::{PurgeBounds, Purger};
 use crate::raft::Raft;
-use crate::raft::log::Log;
-use crate::raft::network::Links;
+use crate::raft::log::RaftLog;
+use crate::raft::network::RaftClientFactory;
 use crate::raft::snapshot_receiver::SnapshotReceiver;
-use crate::raft::store::{SharedState, Store};
+use crate::raft::store::{SharedState, StateMachineStore};
 use crate::read_index::ReadIndex;
-use crate::rollback_check::{Memory, RollbackCheck};
+use crate::rollback_check::{DiskFactsStore, RollbackCheck};
 use crate::state_copy::StateCopy;
-use crate::types::{Env, Fatal, LedgerConfig, Observer, StartFailed, Timings};
-use crate::watermark::{WatermarkWriter, compare};
-use crate::{Halt, recovery};
-use claviger_core::custody::recovery_grant::SignedRecoveryGrant;
+use crate::types::{FatalError, LedgerConfig, LedgerEnv, LedgerEventObserver, LedgerTimings, StartFailed};
+use crate::watermark::{WatermarkWriter, check_disk_against_watermark};
+use crate::{HaltHandle, recovery};
+use claviger_core::custody::mandate::SignedMandate;
 use claviger_core::name::DiskId;
-use claviger_env::entropy::fresh;
+use claviger_env::entropy::draw_fresh;
 use claviger_env::runtime;
 use claviger_env::watch;
 use openraft::{Config, SnapshotPolicy};
@@ -41,18 +41,24 @@ use std::time::Duration;
 
 impl Ledger {
     /// Reads the disk, verifies it, and starts Raft. `observer` may be called before this returns.
-    pub async fn start(config: LedgerConfig, env: Env, observer: Arc<dyn Observer>) -> Result<Ledger, StartFailed> {
-        let halt = Halt::new(observer.clone());
+    pub async fn start(
+        config: LedgerConfig,
+        env: LedgerEnv,
+        observer: Arc<dyn LedgerEventObserver>,
+    ) -> Result<Ledger, StartFailed> {
+        let halt = HaltHandle::new(observer.clone());
         // Check the feature level first: everything else may have formats that this release does not know.
-        let bank = StateCopy::current(&*env.disk).map_err(not_loaded)?;
-        readable_level(&bank.of(env.disk.clone())).map_err(not_loaded)?;
+        let state_copy = StateCopy::current(&*env.disk).map_err(load_error_to_start_error)?;
+        read_supported_feature_level(&state_copy.reader(env.disk.clone())).map_err(load_error_to_start_error)?;
         let (files, log, mandate) = open_disk(&config, &env, &halt).await?;
-        let lineage = files.genesis().as_ref().map(lineage_of);
-        let bank = StateCopy::current(&*env.disk).map_err(not_loaded)?;
-        let machine = Machine::load(&bank.of(env.disk.clone()), lineage).map_err(not_loaded)?;
+        let lineage = files.genesis().as_ref().map(compute_lineage);
+        let state_copy = StateCopy::current(&*env.disk).map_err(load_error_to_start_error)?;
+        let machine =
+            StateMachine::load(&state_copy.reader(env.disk.clone()), lineage).map_err(load_error_to_start_error)?;
         let (disk, chunk_bytes) = (env.disk.clone(), config.timings.snapshot_chunk_bytes);
-        let store = Store::open(disk, log.clone(), machine, observer, halt.clone(), chunk_bytes).map_err(not_loaded)?;
-        if log.purged() > store.last() {
+        let store = StateMachineStore::open(disk, log.clone(), machine, observer, halt.clone(), chunk_bytes)
+            .map_err(load_error_to_start_error)?;
+        if log.last_purged() > store.last_applied() {
             return Err(StartFailed::Damaged("the state is older than the beginning of Raft's log"));
         }
         let shared_state = store.shared_state();
@@ -62,22 +68,22 @@ impl Ledger {
         let own = (node, disk, config.feature_level);
         let peers = Peers::new(own, env.network.clone(), addresses, files.genesis(), mandate, shared_state.clone());
         let peers = Arc::new(peers);
-        if let Some(ahead) = files.chain()? {
-            peers.run_ahead(ahead);
+        if let Some(newer_chain) = files.load_chain()? {
+            peers.set_chain_if_newer(newer_chain);
         }
-        files.announced()?.into_iter().for_each(|said| peers.remember_address(said));
+        files.load_announcements()?.into_iter().for_each(|announcement| peers.restore_announcement(announcement));
         let raft_config = raft_config(&config)?;
-        let memory = Arc::new(Memory::load(env.disk.clone(), lineage).map_err(not_loaded)?);
-        let links = Links {
+        let memory = Arc::new(DiskFactsStore::load(env.disk.clone(), lineage).map_err(load_error_to_start_error)?);
+        let network = RaftClientFactory {
             peers: peers.clone(),
             log: log.clone(),
             shared_state: shared_state.clone(),
             memory: memory.clone(),
         };
-        let raft = Raft::new(node.0, raft_config, links, log.clone(), store).await;
+        let raft = Raft::new(node.0, raft_config, network, log.clone(), store).await;
         let raft = raft.map_err(|fatal| StartFailed::Raft(fatal.to_string()))?;
-        let start = (files.incarnation(), fresh(&*env.entropy).spend());
-        let answered = watch::channel(false).0;
+        let start = (files.incarnation(), draw_fresh(&*env.entropy).into_bytes());
+        let passed = watch::channel(false).0;
         let rollback_check = RollbackCheck {
             peers: peers.clone(),
             raft: raft.clone(),
@@ -85,9 +91,9 @@ impl Ledger {
             memory,
             halt: halt.clone(),
             start,
-            answered,
+            passed,
         };
-        let parts = Parts::new(
+        let parts = LedgerParts::new(
             config,
             env,
             files,
@@ -99,45 +105,45 @@ impl Ledger {
             Arc::new(rollback_check),
             halt,
         );
-        parts.begin();
+        parts.spawn_tasks();
         Ok(Ledger(Arc::new(parts)))
     }
 }
 
-impl Parts {
+impl LedgerParts {
     #[allow(clippy::too_many_arguments, reason = "the one place where a ledger is put together")]
     pub(super) fn new(
         config: LedgerConfig,
-        env: Env,
+        env: LedgerEnv,
         files: NodeFiles,
         peers: Arc<Peers>,
         raft: Raft,
-        log: Log,
+        log: RaftLog,
         shared_state: Arc<SharedState>,
         snapshot_receiver: SnapshotReceiver,
         rollback_check: Arc<RollbackCheck>,
-        halt: Halt,
-    ) -> Parts {
+        halt: HaltHandle,
+    ) -> LedgerParts {
         let timings = config.timings;
         let limit = Duration::from_millis(timings.election_max_ms);
-        let standing = (peers.clone(), raft.clone(), log.clone(), shared_state.clone());
-        let read_index = Arc::new(ReadIndex::new(standing, env.clock.clone(), limit));
+        let parts = (peers.clone(), raft.clone(), log.clone(), shared_state.clone());
+        let read_index = Arc::new(ReadIndex::new(parts, env.clock.clone(), limit));
         let proposer = Arc::new(Proposer::new(peers.clone(), raft.clone(), shared_state.clone()));
         let corruption_checker =
             CorruptionChecker { peers: peers.clone(), raft: raft.clone(), shared_state: shared_state.clone() };
         let corruption_checker = Arc::new(corruption_checker);
         let disk = env.disk.clone();
-        let seen = (shared_state.view.read().revision().cluster_time, env.clock.awake_and_asleep());
-        let keeper = Arc::new(Keeper {
+        let seen = (shared_state.view.read().applied_position().cluster_time, env.clock.boottime());
+        let background_tasks = Arc::new(BackgroundTasks {
             proposer: proposer.clone(),
             raft: raft.clone(),
             shared_state: shared_state.clone(),
             corruption_checker: corruption_checker.clone(),
             env,
             timings,
-            seen: Mutex::new(seen),
-            checked: Mutex::new(0),
-            looked: Mutex::new(0),
+            last_seen_time: Mutex::new(seen),
+            last_checkpoint_index: Mutex::new(0),
+            next_self_check_index: Mutex::new(0),
         });
         let files = Arc::new(files);
         let discovery = Arc::new(Discovery {
@@ -145,29 +151,29 @@ impl Parts {
             shared_state: shared_state.clone(),
             log: log.clone(),
             raft: raft.clone(),
-            leaders: Leaders::new(),
+            leaders: LeaderTracker::new(),
             files: files.clone(),
             halt: halt.clone(),
-            looking_back: tokio::sync::Mutex::default(),
-            asking_back: tokio::sync::Mutex::default(),
+            split_check_lock: tokio::sync::Mutex::default(),
+            unknown_node_lock: tokio::sync::Mutex::default(),
             member_answers: Mutex::default(),
         });
-        let (ear_peers, ear_raft, ear_barrier) = (peers.clone(), raft.clone(), read_index.clone());
-        let handler = PeerHandler {
-            peers: ear_peers,
-            raft: ear_raft,
-            installer: Installer::new(raft.clone(), log.clone()),
-            read_index: ear_barrier,
+        let (handler_peers, handler_raft, handler_read_index) = (peers.clone(), raft.clone(), read_index.clone());
+        let handler = LedgerFrameHandler {
+            peers: handler_peers,
+            raft: handler_raft,
+            installer: SnapshotInstaller::new(raft.clone(), log.clone()),
+            read_index: handler_read_index,
             corruption_checker,
             rollback_check: rollback_check.clone(),
             snapshot_receiver: snapshot_receiver.clone(),
             discovery: discovery.clone(),
             connectivity: Arc::new(Connectivity::new(peers.clone(), raft.clone())),
-            unfounded: AtomicU64::new(0),
+            frames_while_uninitialized: AtomicU64::new(0),
         };
-        let (disk, handler, pinning, tasks) =
+        let (disk, handler, genesis_lock, tasks) =
             (disk, Arc::new(handler), tokio::sync::Mutex::default(), Mutex::default());
-        Parts {
+        LedgerParts {
             config,
             disk,
             files,
@@ -179,17 +185,18 @@ impl Parts {
             discovery,
             proposer,
             read_index,
-            keeper,
+            background_tasks,
             handler,
             rollback_check,
             halt,
-            pinning,
+            genesis_lock,
             tasks,
         }
     }
 
-    fn begin(&self) {
-        let (read_index, proposer, keeper) = (self.read_index.clone(), self.proposer.clone(), self.keeper.clone());
+    fn spawn_tasks(&self) {
+        let (read_index, proposer, background_tasks) =
+            (self.read_index.clone(), self.proposer.clone(), self.background_tasks.clone());
         let (metrics, log, halt) = (self.raft.metrics(), self.log.clone(), self.halt.clone());
         let (raft, shared_state, peers) = (self.raft.clone(), self.shared_state.clone(), self.peers.clone());
         let reconciler = Arc::new(MembershipReconciler { raft, shared_state, peers });
@@ -198,28 +205,28 @@ impl Parts {
             log: self.log.clone(),
             shared_state: self.shared_state.clone(),
             snapshot_receiver: self.snapshot_receiver.clone(),
-            bounds: Bounds::of(&self.config.timings),
+            bounds: PurgeBounds::from_timings(&self.config.timings),
         };
-        let old_keys = OldKeys {
+        let old_keys = OldKeyRemover {
             raft: self.raft.clone(),
             log: self.log.clone(),
             shared_state: self.shared_state.clone(),
             disk: self.disk.clone(),
-            quiet: Duration::from_millis(self.config.timings.old_keys_quiet_ms),
+            quiet_period: Duration::from_millis(self.config.timings.old_keys_quiet_ms),
         };
         *self.tasks.lock() = vec![
             runtime::spawn(purger.run()),
             runtime::spawn(old_keys.run()),
-            runtime::spawn(self.log.clone().keep_marked()),
-            runtime::spawn(self.rollback_check.clone().ask()),
-            runtime::spawn(self.rollback_check.clone().remember()),
+            runtime::spawn(self.log.clone().write_watermarks_forever()),
+            runtime::spawn(self.rollback_check.clone().query_members()),
+            runtime::spawn(self.rollback_check.clone().save_and_broadcast_forever()),
             runtime::spawn(read_index.run()),
             runtime::spawn(proposer.run()),
-            runtime::spawn(keeper.run()),
+            runtime::spawn(background_tasks.run()),
             runtime::spawn(reconciler.run()),
             runtime::spawn(self.discovery.clone().run()),
             runtime::spawn(self.handler.connectivity.clone().run()),
-            runtime::spawn(guard(metrics, log, halt)),
+            runtime::spawn(halt_when_raft_stops(metrics, log, halt)),
         ];
     }
 }
@@ -227,53 +234,62 @@ impl Parts {
 /// Opens the data folder. Nothing is written to it before the durable watermark was compared with the tables.
 async fn open_disk(
     config: &LedgerConfig,
-    env: &Env,
-    halt: &Halt,
-) -> Result<(NodeFiles, Log, Option<SignedRecoveryGrant>), StartFailed> {
+    env: &LedgerEnv,
+    halt: &HaltHandle,
+) -> Result<(NodeFiles, RaftLog, Option<SignedMandate>), StartFailed> {
     let disk = &env.disk;
-    let mut found = Found::read(config, &**disk)?;
+    let mut contents = FolderContents::read(config, &**disk)?;
     let watermarks = Arc::new(WatermarkWriter::open(disk.clone())?);
-    let open = || Log::open(disk.clone(), watermarks.clone(), halt.clone()).map_err(not_opened);
+    let open = || RaftLog::open(disk.clone(), watermarks.clone(), halt.clone()).map_err(fatal_to_start_error);
     let mut log = open()?;
-    compare(found.disk(), watermarks.found(), log.reach())?;
-    let (mandate, now) = recovery::carry_out(disk, config.node, found.pinned(), &log, env.clock.now()).await?;
-    if now {
+    check_disk_against_watermark(
+        contents.disk_id_and_start_count(),
+        watermarks.last_before_start(),
+        log.durable_progress(),
+    )?;
+    let (mandate, carried_out_now) =
+        recovery::carry_out_stored_mandate(disk, config.node, contents.pinned_lineage(), &log, env.clock.now()).await?;
+    if carried_out_now {
         tracing::warn!("this node is the only voter from now on, by the custodians' mandate");
-        (found, log) = (Found::read(config, &**disk)?, open()?);
+        (contents, log) = (FolderContents::read(config, &**disk)?, open()?);
     }
-    let new = DiskId(fresh(&*env.entropy).spend());
-    let (id, abandoned) = (found.disk().map_or(new, |(id, _)| id), found.abandoned());
-    watermarks.prepare(id, abandoned || found.disk().is_none()).await.map_err(StartFailed::Disk)?;
-    let files = NodeFiles::take(found, config.node, id, disk.clone()).await.map_err(StartFailed::Disk)?;
+    let new = DiskId(draw_fresh(&*env.entropy).into_bytes());
+    let (id, abandoned) = (contents.disk_id_and_start_count().map_or(new, |(id, _)| id), contents.is_abandoned());
+    watermarks
+        .prepare_file(id, abandoned || contents.disk_id_and_start_count().is_none())
+        .await
+        .map_err(StartFailed::Disk)?;
+    let files =
+        NodeFiles::open_and_count_start(contents, config.node, id, disk.clone()).await.map_err(StartFailed::Disk)?;
     if abandoned {
         log = open()?;
     }
-    watermarks.begin(files.incarnation(), log.reach()).await.map_err(StartFailed::Disk)?;
+    watermarks.record_start(files.incarnation(), log.durable_progress()).await.map_err(StartFailed::Disk)?;
     Ok((files, log, mandate))
 }
 
 /// Halts the node when Raft stops by itself.
-async fn guard(
+async fn halt_when_raft_stops(
     mut metrics: impl WatchReceiver<crate::raft::Watch, openraft::RaftMetrics<crate::raft::Types>>,
-    log: Log,
-    halt: Halt,
+    log: RaftLog,
+    halt: HaltHandle,
 ) {
     let died = metrics.wait_until(|m| m.running_state.is_err()).await;
     // A closed log refuses appends, which stops Raft.
-    if log.closed() {
-        return halt.halt(Fatal::Abandoned);
+    if log.is_closed() {
+        return halt.halt(FatalError::Abandoned);
     }
-    let why = match died.map(|m| m.running_state) {
+    let reason = match died.map(|m| m.running_state) {
         Ok(Err(fatal)) => fatal.to_string(),
         Ok(Ok(())) | Err(_) => "its task is gone".into(),
     };
-    halt.halt(Fatal::Raft(why));
+    halt.halt(FatalError::Raft(reason));
 }
 
 /// openraft's election timeout, in milliseconds, with which a follower asks for votes after a silence within the configured
 /// range. openraft adds the leader's lease, which is as long as the longest timeout. A candidate waits for votes only as long as
 /// the shortest timeout, and a voter syncs its disk twice before it answers: so the shortest is close to the longest.
-fn stands_after(timings: &Timings) -> Range<u64> {
+fn election_timeout_range(timings: &LedgerTimings) -> Range<u64> {
     let (least, most) = (timings.election_min_ms, timings.election_max_ms);
     let (middle, spread) = ((least + most) / 2, most.saturating_sub(least) / 6);
     let longest = (middle + spread) / 2;
@@ -282,13 +298,13 @@ fn stands_after(timings: &Timings) -> Range<u64> {
 }
 
 fn raft_config(config: &LedgerConfig) -> Result<Arc<Config>, StartFailed> {
-    let Timings { heartbeat_ms, election_max_ms, .. } = config.timings;
-    let stands_after = stands_after(&config.timings);
+    let LedgerTimings { heartbeat_ms, election_max_ms, .. } = config.timings;
+    let election_timeout = election_timeout_range(&config.timings);
     let raft = Config {
         cluster_name: config.cluster.to_string(),
         heartbeat_interval: heartbeat_ms,
-        election_timeout_min: stands_after.start,
-        election_timeout_max: stands_after.end,
+        election_timeout_min: election_timeout.start,
+        election_timeout_max: election_timeout.end,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.timings.snapshot_entries),
         // `purge.rs` decides how much is kept.
         max_in_snapshot_log_to_keep: u64::MAX,
@@ -304,7 +320,7 @@ fn raft_config(config: &LedgerConfig) -> Result<Arc<Config>, StartFailed> {
     raft.validate().map(Arc::new).map_err(|e| StartFailed::Config(e.to_string()))
 }
 
-pub(crate) fn not_loaded(failed: LoadFailed) -> StartFailed {
+pub(crate) fn load_error_to_start_error(failed: LoadFailed) -> StartFailed {
     match failed {
         LoadFailed::Disk(failed) => StartFailed::Disk(failed),
         LoadFailed::Damaged(what) => StartFailed::Damaged(what),
@@ -312,22 +328,22 @@ pub(crate) fn not_loaded(failed: LoadFailed) -> StartFailed {
     }
 }
 
-fn not_opened(fatal: Fatal) -> StartFailed {
+fn fatal_to_start_error(fatal: FatalError) -> StartFailed {
     match fatal {
-        Fatal::Disk(failed) => StartFailed::Disk(failed),
-        Fatal::Damaged(what) => StartFailed::Damaged(what),
-        Fatal::NewerRelease(found) => StartFailed::NewerRelease(found),
-        other @ (Fatal::Diverged { .. }
-        | Fatal::Outvoted { .. }
-        | Fatal::TruncatedApplied { .. }
-        | Fatal::RolledBack(_)
-        | Fatal::Raft(_)
-        | Fatal::Abandoned
-        | Fatal::Retired
-        | Fatal::Torn { .. }
-        | Fatal::Forked { .. }
-        | Fatal::Rehearsal
-        | Fatal::Mandated) => StartFailed::Raft(other.to_string()),
+        FatalError::Disk(failed) => StartFailed::Disk(failed),
+        FatalError::Damaged(what) => StartFailed::Damaged(what),
+        FatalError::NewerRelease(found) => StartFailed::NewerRelease(found),
+        other @ (FatalError::Diverged { .. }
+        | FatalError::Outvoted { .. }
+        | FatalError::TruncatedApplied { .. }
+        | FatalError::RolledBack(_)
+        | FatalError::Raft(_)
+        | FatalError::Abandoned
+        | FatalError::Retired
+        | FatalError::SplitBrain { .. }
+        | FatalError::Forked { .. }
+        | FatalError::Rehearsal
+        | FatalError::Mandated) => StartFailed::Raft(other.to_string()),
     }
 }
 
@@ -336,14 +352,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_stands_after_a_silence_within_what_is_wanted() {
-        let of = |heartbeat_ms, election_min_ms, election_max_ms| {
-            let after = stands_after(&Timings { heartbeat_ms, election_min_ms, election_max_ms, ..Timings::default() });
+    fn election_starts_after_a_silence_within_the_configured_range() {
+        let silence_range = |heartbeat_ms, election_min_ms, election_max_ms| {
+            let after = election_timeout_range(&LedgerTimings {
+                heartbeat_ms,
+                election_min_ms,
+                election_max_ms,
+                ..LedgerTimings::default()
+            });
             // The leader's lease plus the election timeout.
             (after.end + after.start, after.end + after.end)
         };
-        assert_eq!([of(100, 300, 600), of(100, 500, 800), of(100, 900, 1_000)], [(450, 500), (650, 700), (950, 966)]);
+        assert_eq!(
+            [silence_range(100, 300, 600), silence_range(100, 500, 800), silence_range(100, 900, 1_000)],
+            [(450, 500), (650, 700), (950, 966)]
+        );
         // The narrowest range that a configuration may set.
-        assert_eq!([of(10, 20, 25), of(100, 200, 250)], [(23, 24), (224, 232)]);
+        assert_eq!([silence_range(10, 20, 25), silence_range(100, 200, 250)], [(23, 24), (224, 232)]);
     }
 }

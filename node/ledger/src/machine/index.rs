@@ -8,14 +8,14 @@ use parking_lot::RwLock;
 
 /// The record or tombstone at a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Slot {
+pub(crate) struct IndexSlot {
     /// Version of the transaction that wrote or deleted the record.
     pub version: Version,
-    pub stands: Stands,
+    pub content: SlotContent,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stands {
+pub(crate) enum SlotContent {
     /// A record whose value has this SHA-256.
     Record(Digest),
     /// A tombstone, and the `txn_count` at which it was written.
@@ -25,28 +25,28 @@ pub(crate) enum Stands {
 /// All slots. Only the state machine writes them, slightly ahead of what readers see: a reader at an older revision must treat a newer slot
 /// as unknown.
 #[derive(Default)]
-pub(crate) struct Index(RwLock<Slots>);
+pub(crate) struct VersionIndex(RwLock<IndexSlots>);
 
 #[derive(Default)]
-struct Slots {
-    by_key: ShardedMap<RecordKey, Slot>,
+struct IndexSlots {
+    by_key: ShardedMap<RecordKey, IndexSlot>,
     /// The `txn_count` at which the last tombstone was removed. Before that count, a key without a slot may have had one.
-    buried_at: u64,
+    tombstone_removed_at: u64,
 }
 
 /// What the index knows of a key, for a reader at an earlier state.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Known {
+pub(crate) enum IndexLookup {
     /// The key had this slot.
-    Slot(Slot),
+    Slot(IndexSlot),
     /// The key had neither a record nor a tombstone.
     Nothing,
     /// The key may have changed since: the reader must ask the disk.
     Changed,
 }
 
-impl Index {
-    pub fn slot(&self, key: &RecordKey) -> Option<Slot> {
+impl VersionIndex {
+    pub fn slot(&self, key: &RecordKey) -> Option<IndexSlot> {
         self.0.read().by_key.get(key).copied()
     }
 
@@ -56,24 +56,24 @@ impl Index {
     }
 
     /// What was at `key` in the state `at`, which must not be newer than the state machine's.
-    pub fn known(&self, key: &RecordKey, at: &AppliedState) -> Known {
+    pub fn lookup_at_state(&self, key: &RecordKey, at: &AppliedState) -> IndexLookup {
         let slots = self.0.read();
         match slots.by_key.get(key) {
-            Some(slot) if slot.version <= at.sequence => Known::Slot(*slot),
-            None if slots.buried_at <= at.txn_count => Known::Nothing,
-            Some(_) | None => Known::Changed,
+            Some(slot) if slot.version <= at.revision => IndexLookup::Slot(*slot),
+            None if slots.tombstone_removed_at <= at.txn_count => IndexLookup::Nothing,
+            Some(_) | None => IndexLookup::Changed,
         }
     }
 
-    pub(super) fn set(&self, key: RecordKey, slot: Slot) -> Option<Slot> {
+    pub(super) fn set(&self, key: RecordKey, slot: IndexSlot) -> Option<IndexSlot> {
         self.0.write().by_key.insert(key, slot)
     }
 
     /// Removes a tombstone.
-    pub(super) fn bury(&self, key: &RecordKey, txn_count: u64) {
+    pub(super) fn remove_tombstone(&self, key: &RecordKey, txn_count: u64) {
         let mut slots = self.0.write();
         slots.by_key.remove(key);
-        slots.buried_at = txn_count;
+        slots.tombstone_removed_at = txn_count;
     }
 }
 
@@ -83,22 +83,31 @@ mod tests {
     use claviger_core::record::Table;
     use claviger_core::time::UnixMs;
 
-    fn at(sequence: Version, txn_count: u64) -> AppliedState {
-        AppliedState { sequence, txn_count, time: UnixMs(0) }
+    fn applied_state(revision: Version, txn_count: u64) -> AppliedState {
+        AppliedState { revision, txn_count, time: UnixMs(0) }
     }
 
     #[test]
-    fn a_reader_in_the_past_hears_of_nothing_that_came_later() {
-        let (index, key, other) =
-            (Index::default(), RecordKey::numbered(Table::AuditHead, 1), RecordKey::numbered(Table::AuditHead, 2));
-        let record = Slot { version: 5, stands: Stands::Record(Digest([0; 32])) };
+    fn lookup_at_older_state_never_returns_newer_slots() {
+        let (index, key, other) = (
+            VersionIndex::default(),
+            RecordKey::from_number(Table::AuditHead, 1),
+            RecordKey::from_number(Table::AuditHead, 2),
+        );
+        let record = IndexSlot { version: 5, content: SlotContent::Record(Digest([0; 32])) };
         index.set(key, record);
-        assert!(index.known(&key, &at(4, 9)) == Known::Changed, "only the disk knows the earlier slot");
-        assert!(index.known(&key, &at(5, 10)) == Known::Slot(record));
-        assert!(index.known(&other, &at(4, 9)) == Known::Nothing);
-        index.set(key, Slot { version: 6, stands: Stands::Tombstone(11) });
-        index.bury(&key, 12);
-        assert!(index.known(&key, &at(6, 11)) == Known::Changed, "its tombstone still existed then");
-        assert!(index.known(&key, &at(6, 12)) == Known::Nothing);
+        assert!(
+            index.lookup_at_state(&key, &applied_state(4, 9)) == IndexLookup::Changed,
+            "only the disk knows the earlier slot"
+        );
+        assert!(index.lookup_at_state(&key, &applied_state(5, 10)) == IndexLookup::Slot(record));
+        assert!(index.lookup_at_state(&other, &applied_state(4, 9)) == IndexLookup::Nothing);
+        index.set(key, IndexSlot { version: 6, content: SlotContent::Tombstone(11) });
+        index.remove_tombstone(&key, 12);
+        assert!(
+            index.lookup_at_state(&key, &applied_state(6, 11)) == IndexLookup::Changed,
+            "its tombstone still existed then"
+        );
+        assert!(index.lookup_at_state(&key, &applied_state(6, 12)) == IndexLookup::Nothing);
     }
 }

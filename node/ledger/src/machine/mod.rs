@@ -11,64 +11,68 @@ mod stored;
 pub(crate) mod tests;
 mod view;
 
-pub(crate) use claviger_core::config_chain::{ConfigChain, lineage_of};
-pub(crate) use claviger_core::state::{AppliedState, Sum};
-pub(crate) use index::Index;
-pub(crate) use stored::{LoadFailed, bound_to, is_of_state, is_own, readable_level, scan_all, state_in};
+pub(crate) use claviger_core::config_chain::{ConfigChain, compute_lineage};
+pub(crate) use claviger_core::state::{AppliedState, StateSummary};
+pub(crate) use index::VersionIndex;
+pub(crate) use stored::{
+    LoadFailed, digest_bound_to_state, is_replica_local_key, is_replicated_state_key, read_state_summary,
+    read_supported_feature_level, scan_all,
+};
 pub use view::LedgerView;
-pub(crate) use view::Published;
+pub(crate) use view::PublishedState;
 
 use claviger_core::codec::Canonical;
 use claviger_core::crypto;
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::mutation;
 use claviger_core::name::{Lineage, NodeId, TxnId};
-use claviger_core::record::{Collection, RecordKey, Table, Version, numbers_begin_above};
-use claviger_core::state::{Element, Hashes};
+use claviger_core::record::{Collection, RecordKey, Table, Version, generation_base_revision};
+use claviger_core::state::{HashElement, StateHashes};
 use claviger_core::txn::{
-    Batch, Checkpoint, Conflict, Effect, Outcome, Precondition, Put, SignedBatch, TURNS_KEPT, Txn, TxnKey,
+    Checkpoint, Conflict, Effect, OUTCOME_RETENTION_TXNS, Precondition, Put, SignedBatch, Txn, TxnBatch, TxnKey,
+    TxnOutcome,
 };
 use claviger_env::disk;
-use index::{Slot, Stands};
-use outcomes::Outcomes;
+use index::{IndexSlot, SlotContent};
+use outcomes::TxnOutcomes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// What this replica knows about the correctness of its own state. Part of neither the replicated state nor of snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Soundness {
+pub(crate) struct StateVerification {
     /// Log index at which a checkpoint last confirmed this state.
     pub agreed: Option<u64>,
     /// Log index of the last installed snapshot.
     pub installed: Option<u64>,
     /// Log index at which the voters reported the same state. Not stored: after a restart they are asked again.
-    pub vouched: Option<u64>,
+    pub confirmed: Option<u64>,
 }
 
-impl Soundness {
+impl StateVerification {
     /// True if no snapshot was installed since a checkpoint last confirmed this state.
-    pub fn proven(&self) -> bool {
+    pub fn is_proven(&self) -> bool {
         self.installed <= self.agreed
     }
 
     /// True if the node may be unsealed: its state is proven, or the voters have confirmed it.
-    pub fn trusted(&self) -> bool {
-        self.proven() || self.installed <= self.vouched
+    pub fn is_trusted(&self) -> bool {
+        self.is_proven() || self.installed <= self.confirmed
     }
 }
 
 /// The effects of one log entry.
 #[derive(Default)]
-pub(crate) struct Applied {
+pub(crate) struct EntryEffects {
     /// Records that were put or deleted.
     pub changed: Vec<RecordKey>,
     /// The outcome of each transaction, and of those that were cancelled by another one.
-    pub outcomes: Vec<(TxnId, Outcome)>,
+    pub outcomes: Vec<(TxnId, TxnOutcome)>,
 }
 
 /// Why a whole entry was skipped. It does not change the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ignored {
+pub(crate) enum SkipReason {
     /// It is no signed batch.
     Malformed,
     /// It belongs to another cluster, or to another generation of this one.
@@ -81,88 +85,98 @@ pub(crate) enum Ignored {
 
 /// This replica's state differs from a signed checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Diverged {
+pub(crate) struct StateDivergence {
     /// Log index of the state that the checkpoint describes.
     pub index: u64,
 }
 
 /// The replicated state, in memory except for the values of records.
-pub(crate) struct Machine {
-    pinned: Option<Lineage>,
-    place: AppliedState,
-    index: Arc<Index>,
+pub(crate) struct StateMachine {
+    pinned_lineage: Option<Lineage>,
+    applied_state: AppliedState,
+    index: Arc<VersionIndex>,
     collections: BTreeMap<Collection, Version>,
     /// `txn_count`, key and version, ordered by `txn_count`.
     tombstones: VecDeque<(u64, RecordKey, Version)>,
-    outcomes: Outcomes,
+    outcomes: TxnOutcomes,
     chain: Arc<ConfigChain>,
     feature_level: FeatureLevel,
-    hashes: Hashes,
-    recent: VecDeque<(u64, AppliedState, Hashes)>,
-    soundness: Soundness,
-    seats: Seats,
+    hashes: StateHashes,
+    recent: VecDeque<(u64, AppliedState, StateHashes)>,
+    verification: StateVerification,
+    voter_sets: VoterSets,
 }
 
 /// Raft's voters as of the last applied entry: two sets during joint consensus.
-pub(crate) type Seats = Vec<BTreeSet<NodeId>>;
+pub(crate) type VoterSets = Vec<BTreeSet<NodeId>>;
 
-impl Machine {
+impl StateMachine {
     /// Applies the entry at `index` and adds its writes to `writes`. The caller stores them, and then shows the new state to readers.
     pub fn apply(
         &mut self,
         index: u64,
         entry: &[u8],
         writes: &mut disk::Batch,
-    ) -> Result<Result<Applied, Ignored>, Diverged> {
+    ) -> Result<Result<EntryEffects, SkipReason>, StateDivergence> {
         let Ok(signed) = SignedBatch::from_bytes(entry) else {
-            return Ok(Err(Ignored::Malformed));
+            return Ok(Err(SkipReason::Malformed));
         };
-        if let Err(ignored) = admit(self.pinned, &self.chain, &signed) {
+        if let Err(ignored) = verify_batch(self.pinned_lineage, &self.chain, &signed) {
             return Ok(Err(ignored));
         }
-        let mut run = Run { machine: self, index, signer: signed.batch.signer, writes, applied: Applied::default() };
+        let mut applier = EntryApplier {
+            machine: self,
+            index,
+            signer: signed.batch.signer,
+            writes,
+            applied: EntryEffects::default(),
+        };
         for txn in &signed.batch.txns {
-            run.txn(txn)?;
+            applier.apply_txn(txn)?;
         }
-        let mut applied = run.applied;
+        let mut applied = applier.applied;
         applied.changed.sort_unstable();
         applied.changed.dedup();
         Ok(Ok(applied))
     }
 
     /// Must follow every entry, even one that was skipped. Remembers the state as of `index` for later checkpoints.
-    pub fn close(&mut self, index: u64) {
+    pub fn finish_entry(&mut self, index: u64) {
         if self.recent.len() == RECENT_ENTRIES {
             self.recent.pop_front();
         }
-        self.recent.push_back((index, self.place, self.hashes.clone()));
+        self.recent.push_back((index, self.applied_state, self.hashes.clone()));
     }
 
     /// A checkpoint of the state after the last entry.
     pub fn checkpoint(&self) -> Option<Checkpoint> {
-        let (index, place, hashes) = self.recent.back()?;
-        Some(hashes.checkpoint(*index, place))
+        let (index, applied_state, hashes) = self.recent.back()?;
+        Some(hashes.checkpoint(*index, applied_state))
     }
 
     /// A checkpoint of the state as of entry `index`, if that is one of the last [`RECENT_ENTRIES`].
     pub fn checkpoint_at(&self, index: u64) -> Option<Checkpoint> {
-        let (_, place, hashes) = self.recent.iter().rev().find(|(at, ..)| *at == index)?;
-        Some(hashes.checkpoint(index, place))
+        let (_, applied_state, hashes) = self.recent.iter().rev().find(|(at, ..)| *at == index)?;
+        Some(hashes.checkpoint(index, applied_state))
     }
 
     /// For the simulator: changes the hashes in memory, as a flipped bit would.
     #[cfg(feature = "mutants")]
-    pub fn stray(&mut self) {
-        self.hashes.add(Element::Outcome { txn_count: 0, id: &TxnId([0xff; 16]), outcome: &Outcome::Accepted(0) });
+    pub fn corrupt_hashes(&mut self) {
+        self.hashes.add(HashElement::Outcome {
+            txn_count: 0,
+            id: &TxnId([0xff; 16]),
+            outcome: &TxnOutcome::Accepted(0),
+        });
     }
 
     /// True if a cluster init was applied.
-    pub fn begun(&self) -> bool {
-        self.place != AppliedState::default() || self.chain.head().is_some()
+    pub fn is_initialized(&self) -> bool {
+        self.applied_state != AppliedState::default() || self.chain.head().is_some()
     }
 
-    pub fn place(&self) -> AppliedState {
-        self.place
+    pub fn applied_state(&self) -> AppliedState {
+        self.applied_state
     }
 
     /// Genesis, config chain and member list.
@@ -175,178 +189,186 @@ impl Machine {
         self.feature_level
     }
 
-    pub fn index(&self) -> &Arc<Index> {
+    pub fn index(&self) -> &Arc<VersionIndex> {
         &self.index
     }
 
     /// The outcome of a transaction, if it is still remembered.
-    pub fn outcome(&self, id: &TxnId) -> Option<&Outcome> {
+    pub fn outcome(&self, id: &TxnId) -> Option<&TxnOutcome> {
         self.outcomes.find(id)
     }
 
-    pub fn soundness(&self) -> Soundness {
-        self.soundness
+    pub fn verification(&self) -> StateVerification {
+        self.verification
     }
 
     /// Sets Raft's membership as of the last applied entry. It is the same on every replica.
-    pub fn seat(&mut self, seats: Seats) {
-        self.seats = seats;
+    pub fn set_voter_sets(&mut self, voter_sets: VoterSets) {
+        self.voter_sets = voter_sets;
     }
 
     /// Records that the voters have had the same state as of entry `index`.
-    pub fn vouched(&mut self, index: u64) {
-        self.soundness.vouched = self.soundness.vouched.max(Some(index));
+    pub fn mark_confirmed_by_voters(&mut self, index: u64) {
+        self.verification.confirmed = self.verification.confirmed.max(Some(index));
     }
 
     /// Sets the lineage of the cluster that this node has initialized or joined.
-    pub fn pin(&mut self, lineage: Option<Lineage>) {
-        self.pinned = lineage;
+    pub fn pin_lineage(&mut self, lineage: Option<Lineage>) {
+        self.pinned_lineage = lineage;
     }
 }
 
 /// Fails unless a batch belongs to this cluster and is signed by one of its transaction keys.
-pub(crate) fn admit(pinned: Option<Lineage>, chain: &ConfigChain, signed: &SignedBatch) -> Result<(), Ignored> {
+pub(crate) fn verify_batch(
+    pinned_lineage: Option<Lineage>,
+    chain: &ConfigChain,
+    signed: &SignedBatch,
+) -> Result<(), SkipReason> {
     let batch = &signed.batch;
-    if pinned.is_some_and(|lineage| lineage != batch.lineage) {
-        return Err(Ignored::Foreign);
+    if pinned_lineage.is_some_and(|lineage| lineage != batch.lineage) {
+        return Err(SkipReason::Foreign);
     }
     let Some(head) = chain.head() else {
-        return admit_init(signed);
+        return verify_init_batch(signed);
     };
-    if batch.lineage != head.header.lineage || batch.generation != head.header.generation {
-        return Err(Ignored::Foreign);
+    if batch.lineage != head.config.lineage || batch.generation != head.config.generation {
+        return Err(SkipReason::Foreign);
     }
     if batch.txns.iter().any(|txn| txn.effect == Effect::Init) {
-        return Err(Ignored::OutOfPlace);
+        return Err(SkipReason::OutOfPlace);
     }
-    let public = chain.txn_key(batch.signer).ok_or(Ignored::Forged)?;
-    verified(signed, TxnKey { number: batch.signer, public })
+    let public = chain.txn_key(batch.signer).ok_or(SkipReason::Forged)?;
+    verify_signature(signed, TxnKey { number: batch.signer, public })
 }
 
-fn admit_init(signed: &SignedBatch) -> Result<(), Ignored> {
-    let batch: &Batch = &signed.batch;
+fn verify_init_batch(signed: &SignedBatch) -> Result<(), SkipReason> {
+    let batch: &TxnBatch = &signed.batch;
     let [txn @ Txn { effect: Effect::Init, .. }] = &batch.txns[..] else {
-        return Err(Ignored::OutOfPlace);
+        return Err(SkipReason::OutOfPlace);
     };
-    let chain = ConfigChain::init(batch, txn).ok_or(Ignored::Foreign)?;
-    let head = chain.head().ok_or(Ignored::Foreign)?;
-    verified(signed, head.header.txn_key)
+    let chain = ConfigChain::from_init_batch(batch, txn).ok_or(SkipReason::Foreign)?;
+    let head = chain.head().ok_or(SkipReason::Foreign)?;
+    verify_signature(signed, head.config.txn_key)
 }
 
-fn verified(signed: &SignedBatch, key: TxnKey) -> Result<(), Ignored> {
+fn verify_signature(signed: &SignedBatch, key: TxnKey) -> Result<(), SkipReason> {
     let good = crypto::verify_batch(signed, &key) || mutation!(SignatureNotVerified);
-    if good { Ok(()) } else { Err(Ignored::Forged) }
+    if good { Ok(()) } else { Err(SkipReason::Forged) }
 }
 
 /// One log entry while it is applied.
-struct Run<'a> {
-    machine: &'a mut Machine,
+struct EntryApplier<'a> {
+    machine: &'a mut StateMachine,
     index: u64,
     signer: u32,
     writes: &'a mut disk::Batch,
-    applied: Applied,
+    applied: EntryEffects,
 }
 
-impl Run<'_> {
-    fn txn(&mut self, txn: &Txn) -> Result<(), Diverged> {
+impl EntryApplier<'_> {
+    fn apply_txn(&mut self, txn: &Txn) -> Result<(), StateDivergence> {
         if let Some(outcome) = self.machine.outcomes.find(&txn.id) {
             self.applied.outcomes.push((txn.id, outcome.clone()));
             return Ok(());
         }
-        self.machine.place.txn_count += 1;
-        let outcome = match self.judge(txn) {
-            Ok(()) => Outcome::Accepted(self.enact(txn)?),
-            Err(conflict) => Outcome::Refused(conflict),
+        self.machine.applied_state.txn_count += 1;
+        let outcome = match self.check_txn(txn) {
+            Ok(()) => TxnOutcome::Accepted(self.apply_accepted_txn(txn)?),
+            Err(conflict) => TxnOutcome::Refused(conflict),
         };
-        self.decide(txn.id, outcome);
-        self.forget();
+        self.record_outcome(txn.id, outcome);
+        self.prune_outcomes_and_tombstones();
         Ok(())
     }
 
     /// Decides whether the transaction is accepted.
-    fn judge(&self, txn: &Txn) -> Result<(), Conflict> {
+    fn check_txn(&self, txn: &Txn) -> Result<(), Conflict> {
         let machine = &*self.machine;
-        let turns_before = machine.place.txn_count - 1;
-        let renewed = machine.chain.head().is_some_and(|head| head.header.txn_key.number != self.signer);
+        let txn_count_before = machine.applied_state.txn_count - 1;
+        let renewed = machine.chain.head().is_some_and(|head| head.config.txn_key.number != self.signer);
         if renewed && !mutation!(SupersededStillSigns) {
             return Err(Conflict::Superseded);
         }
-        if turns_before.saturating_sub(txn.txn_count) > TURNS_KEPT {
+        if txn_count_before.saturating_sub(txn.txn_count) > OUTCOME_RETENTION_TXNS {
             return Err(Conflict::TooOld);
         }
         // Preconditions are checked before `is_valid_txn`: a config that lost a race against another one breaks those
         // rules too, but its signer may decide again.
-        self.hold(txn)?;
-        if txn.effect == Effect::Records && !self.seated(txn) {
+        self.check_preconditions(txn)?;
+        if txn.effect == Effect::Records && !self.voters_fit_next_member_list(txn) {
             return Err(Conflict::Moving);
         }
-        if txn.txn_count > turns_before || !self.lawful(txn) {
+        if txn.txn_count > txn_count_before || !self.is_valid_txn(txn) {
             return Err(Conflict::Unlawful);
         }
         match &txn.effect {
             Effect::Cancel(id) if machine.outcomes.find(id).is_some() => Err(Conflict::Decided),
-            Effect::Tick { before, .. } if *before != machine.place.time => Err(Conflict::Time(machine.place.time)),
+            Effect::Tick { before, .. } if *before != machine.applied_state.time => {
+                Err(Conflict::Time(machine.applied_state.time))
+            }
             Effect::Records | Effect::Reseal | Effect::Init => Ok(()),
             Effect::Cancel(_) | Effect::Tick { .. } | Effect::Checkpoint(_) => Ok(()),
         }
     }
 
     /// Rules that every honest signer follows.
-    fn lawful(&self, txn: &Txn) -> bool {
+    fn is_valid_txn(&self, txn: &Txn) -> bool {
         let writes = !txn.puts.is_empty() || !txn.deletes.is_empty();
         let effect = match &txn.effect {
-            Effect::Init => return txn.relies_on_what_it_writes(), // all else was checked when it was admitted
-            Effect::Records => self.machine.chain.follows(txn) && self.raises_level(txn),
-            Effect::Reseal => txn.deletes.is_empty() && txn.puts.iter().all(|put| self.is_sealed(&put.key)),
+            Effect::Init => return txn.has_precondition_for_every_write(), // all else was checked when it was admitted
+            Effect::Records => self.machine.chain.accepts_txn(txn) && self.keeps_or_raises_feature_level(txn),
+            Effect::Reseal => txn.deletes.is_empty() && txn.puts.iter().all(|put| self.has_sealed_record(&put.key)),
             Effect::Cancel(id) => !writes && *id != txn.id,
             Effect::Tick { before, now } => !writes && (now > before || mutation!(TimeGoesBack)),
             Effect::Checkpoint(c) => !writes && c.index < self.index,
         };
-        effect && txn.decided_at <= self.machine.place.time && txn.relies_on_what_it_writes()
+        effect && txn.decided_at <= self.machine.applied_state.time && txn.has_precondition_for_every_write()
     }
 
     /// True if the transaction raises the feature level, or does not change it.
-    fn raises_level(&self, txn: &Txn) -> bool {
+    fn keeps_or_raises_feature_level(&self, txn: &Txn) -> bool {
         let is_level = |key: &RecordKey| key.table == Table::FeatureLevel;
         let raises = |put: &Put| {
             let level = FeatureLevel::from_bytes(&put.value);
-            put.key == FeatureLevel::key() && level.is_ok_and(|level| level > self.machine.feature_level)
+            put.key == FeatureLevel::record_key() && level.is_ok_and(|level| level > self.machine.feature_level)
         };
         !txn.deletes.iter().any(is_level) && txn.puts.iter().filter(|put| is_level(&put.key)).all(raises)
     }
 
     /// True if there is a sealed record at `key`.
-    fn is_sealed(&self, key: &RecordKey) -> bool {
-        let there = self.machine.index.slot(key).is_some_and(|slot| matches!(slot.stands, Stands::Record(_)));
-        key.table.sealed() && there
+    fn has_sealed_record(&self, key: &RecordKey) -> bool {
+        let exists = self.machine.index.slot(key).is_some_and(|slot| matches!(slot.content, SlotContent::Record(_)));
+        key.table.is_sealed() && exists
     }
 
     /// True if Raft's membership, as of the previous entry, matches the voters of the next member list, or those that it names as the voters before.
     /// So Raft never needs a membership that the newest member list does not name.
-    fn seated(&self, txn: &Txn) -> bool {
-        let (Some(old), Some(chain)) = (self.machine.chain.roster(), self.machine.chain.with(txn)) else { return true };
-        let Some(new) = chain.roster().filter(|new| new.epoch != old.epoch) else { return true };
-        self.machine.seats.iter().all(|seats| new.seats(seats))
+    fn voters_fit_next_member_list(&self, txn: &Txn) -> bool {
+        let (Some(old), Some(chain)) = (self.machine.chain.member_list(), self.machine.chain.with_txn(txn)) else {
+            return true;
+        };
+        let Some(new) = chain.member_list().filter(|new| new.epoch != old.epoch) else { return true };
+        self.machine.voter_sets.iter().all(|voters| new.allows_voter_set(voters))
     }
 
     /// Fails if one of the transaction's preconditions does not hold.
-    fn hold(&self, txn: &Txn) -> Result<(), Conflict> {
-        let held = txn.preconditions.iter().try_for_each(|precondition| self.holds(precondition));
-        if held.is_err() && txn.effect == Effect::Records && mutation!(ReliesNotCompared) {
+    fn check_preconditions(&self, txn: &Txn) -> Result<(), Conflict> {
+        let result = txn.preconditions.iter().try_for_each(|precondition| self.check_precondition(precondition));
+        if result.is_err() && txn.effect == Effect::Records && mutation!(ReliesNotCompared) {
             return Ok(());
         }
-        held
+        result
     }
 
-    fn holds(&self, precondition: &Precondition) -> Result<(), Conflict> {
+    fn check_precondition(&self, precondition: &Precondition) -> Result<(), Conflict> {
         let machine = &*self.machine;
         match *precondition {
             Precondition::Exact(key, version) => match machine.index.version(&key) {
                 found if found == version => Ok(()),
                 found => Err(Conflict::Record(key, found)),
             },
-            Precondition::AtLeast(time) if machine.place.time >= time => Ok(()),
-            Precondition::AtLeast(_) => Err(Conflict::Time(machine.place.time)),
+            Precondition::AtLeast(time) if machine.applied_state.time >= time => Ok(()),
+            Precondition::AtLeast(_) => Err(Conflict::Time(machine.applied_state.time)),
             Precondition::Members(collection, version) => match machine.members_version(&collection) {
                 found if found == version => Ok(()),
                 found => Err(Conflict::Members(collection, found)),
@@ -354,117 +376,118 @@ impl Run<'_> {
         }
     }
 
-    fn enact(&mut self, txn: &Txn) -> Result<Version, Diverged> {
+    fn apply_accepted_txn(&mut self, txn: &Txn) -> Result<Version, StateDivergence> {
         match &txn.effect {
-            Effect::Records => self.chain_on(txn),
-            Effect::Init => self.init(txn),
+            Effect::Records => self.extend_config_chain(txn),
+            Effect::Init => self.apply_init(txn),
             Effect::Reseal => {}
-            Effect::Cancel(id) => self.decide(*id, Outcome::Refused(Conflict::Cancelled)),
-            Effect::Tick { now, .. } => self.machine.place.time = *now,
-            Effect::Checkpoint(checkpoint) => self.compare(checkpoint)?,
+            Effect::Cancel(id) => self.record_outcome(*id, TxnOutcome::Refused(Conflict::Cancelled)),
+            Effect::Tick { now, .. } => self.machine.applied_state.time = *now,
+            Effect::Checkpoint(checkpoint) => self.compare_checkpoint(checkpoint)?,
         }
-        let place = &mut self.machine.place;
-        place.sequence = place.sequence.max(numbers_begin_above(self.machine.chain.generation())) + 1;
-        let version = place.sequence;
+        let applied_state = &mut self.machine.applied_state;
+        applied_state.revision =
+            applied_state.revision.max(generation_base_revision(self.machine.chain.generation())) + 1;
+        let version = applied_state.revision;
         for put in &txn.puts {
             let kept = (txn.effect == Effect::Reseal).then(|| self.machine.index.version(&put.key));
-            self.put(put, kept.unwrap_or(version));
+            self.put_record(put, kept.unwrap_or(version));
         }
-        txn.deletes.iter().for_each(|key| self.delete(*key, version));
+        txn.deletes.iter().for_each(|key| self.delete_record(*key, version));
         Ok(version)
     }
 
-    fn chain_on(&mut self, txn: &Txn) {
-        if let Some(longer) = self.machine.chain.with(txn) {
+    fn extend_config_chain(&mut self, txn: &Txn) {
+        if let Some(longer) = self.machine.chain.with_txn(txn) {
             self.machine.chain = Arc::new(longer);
         }
     }
 
-    fn init(&mut self, txn: &Txn) {
-        let chain = ConfigChain::of_founding(txn).expect("admitted only when its chain could be read");
-        self.machine.place.time = chain.initialized_at();
+    fn apply_init(&mut self, txn: &Txn) {
+        let chain = ConfigChain::from_init_txn(txn).expect("admitted only when its chain could be read");
+        self.machine.applied_state.time = chain.initialized_at();
         self.machine.chain = Arc::new(chain);
     }
 
     /// Compares a checkpoint with the state that this replica remembers. A checkpoint of an older state is skipped.
-    fn compare(&mut self, theirs: &Checkpoint) -> Result<(), Diverged> {
+    fn compare_checkpoint(&mut self, theirs: &Checkpoint) -> Result<(), StateDivergence> {
         let machine = &mut *self.machine;
         let Some(ours) = machine.checkpoint_at(theirs.index) else { return Ok(()) };
         if ours != *theirs && !mutation!(CheckpointNotCompared) {
-            return Err(Diverged { index: theirs.index });
+            return Err(StateDivergence { index: theirs.index });
         }
         // `store_state` stores this with the state.
-        machine.soundness.agreed = Some(theirs.index);
+        machine.verification.agreed = Some(theirs.index);
         Ok(())
     }
 
-    fn put(&mut self, put: &Put, version: Version) {
+    fn put_record(&mut self, put: &Put, version: Version) {
         let machine = &mut *self.machine;
-        if put.key == FeatureLevel::key() {
+        if put.key == FeatureLevel::record_key() {
             machine.feature_level = FeatureLevel::from_bytes(&put.value).unwrap_or(machine.feature_level);
         }
         let digest = crypto::sha256(&[&put.value]);
-        let old = machine.index.set(put.key, Slot { version, stands: Stands::Record(digest) });
-        if !machine.lose(self.writes, &put.key, old) {
-            machine.count_member(self.writes, put.key.collection(), version);
+        let old = machine.index.set(put.key, IndexSlot { version, content: SlotContent::Record(digest) });
+        if !machine.remove_previous_slot(self.writes, &put.key, old) {
+            machine.update_collection_version(self.writes, put.key.collection(), version);
         }
-        machine.hashes.add(Element::Record { key: &put.key, version, digest: &digest });
+        machine.hashes.add(HashElement::Record { key: &put.key, version, digest: &digest });
         stored::put_record(self.writes, put, version);
         self.applied.changed.push(put.key);
     }
 
-    fn delete(&mut self, key: RecordKey, version: Version) {
+    fn delete_record(&mut self, key: RecordKey, version: Version) {
         let machine = &mut *self.machine;
-        let txn_count = machine.place.txn_count;
-        let old = machine.index.set(key, Slot { version, stands: Stands::Tombstone(txn_count) });
-        if machine.lose(self.writes, &key, old) {
-            machine.count_member(self.writes, key.collection(), version);
+        let txn_count = machine.applied_state.txn_count;
+        let old = machine.index.set(key, IndexSlot { version, content: SlotContent::Tombstone(txn_count) });
+        if machine.remove_previous_slot(self.writes, &key, old) {
+            machine.update_collection_version(self.writes, key.collection(), version);
         }
-        machine.hashes.add(Element::Tombstone { key: &key, version, txn_count });
+        machine.hashes.add(HashElement::Tombstone { key: &key, version, txn_count });
         machine.tombstones.push_back((txn_count, key, version));
         stored::put_tombstone(self.writes, &key, version, txn_count);
         self.applied.changed.push(key);
     }
 
-    fn decide(&mut self, id: TxnId, outcome: Outcome) {
+    fn record_outcome(&mut self, id: TxnId, outcome: TxnOutcome) {
         let machine = &mut *self.machine;
-        let txn_count = machine.place.txn_count;
-        machine.hashes.add(Element::Outcome { txn_count, id: &id, outcome: &outcome });
+        let txn_count = machine.applied_state.txn_count;
+        machine.hashes.add(HashElement::Outcome { txn_count, id: &id, outcome: &outcome });
         stored::put_outcome(self.writes, txn_count, &id, &outcome);
         assert!(machine.outcomes.insert(txn_count, id, outcome.clone()), "a transaction is decided once");
         self.applied.outcomes.push((id, outcome));
     }
 
     /// Drops outcomes and tombstones that are too old to matter to any transaction that could still be accepted.
-    fn forget(&mut self) {
+    fn prune_outcomes_and_tombstones(&mut self) {
         let machine = &mut *self.machine;
-        let Some(horizon) = machine.place.txn_count.checked_sub(TURNS_KEPT) else { return };
+        let Some(horizon) = machine.applied_state.txn_count.checked_sub(OUTCOME_RETENTION_TXNS) else { return };
         while let Some((txn_count, id, outcome)) = machine.outcomes.pop_before(horizon) {
-            machine.hashes.remove(Element::Outcome { txn_count, id: &id, outcome: &outcome });
+            machine.hashes.remove(HashElement::Outcome { txn_count, id: &id, outcome: &outcome });
             stored::delete_outcome(self.writes, txn_count, &id);
         }
         while machine.tombstones.front().is_some_and(|(txn_count, ..)| *txn_count < horizon) {
             let Some((txn_count, key, version)) = machine.tombstones.pop_front() else { return };
-            machine.bury(self.writes, &key, version, txn_count);
+            machine.remove_tombstone(self.writes, &key, version, txn_count);
         }
     }
 }
 
-impl Machine {
+impl StateMachine {
     fn members_version(&self, collection: &Collection) -> Version {
         self.collections.get(collection).copied().unwrap_or(0)
     }
 
     /// Removes the previous record or tombstone at a key from hashes and storage. Returns true if it was a record.
-    fn lose(&mut self, writes: &mut disk::Batch, key: &RecordKey, old: Option<Slot>) -> bool {
+    fn remove_previous_slot(&mut self, writes: &mut disk::Batch, key: &RecordKey, old: Option<IndexSlot>) -> bool {
         match old {
-            Some(Slot { version, stands: Stands::Record(digest) }) => {
-                self.hashes.remove(Element::Record { key, version, digest: &digest });
+            Some(IndexSlot { version, content: SlotContent::Record(digest) }) => {
+                self.hashes.remove(HashElement::Record { key, version, digest: &digest });
                 stored::delete_record(writes, key);
                 true
             }
-            Some(Slot { version, stands: Stands::Tombstone(txn_count) }) => {
-                self.hashes.remove(Element::Tombstone { key, version, txn_count });
+            Some(IndexSlot { version, content: SlotContent::Tombstone(txn_count) }) => {
+                self.hashes.remove(HashElement::Tombstone { key, version, txn_count });
                 stored::delete_tombstone(writes, key);
                 false
             }
@@ -473,21 +496,21 @@ impl Machine {
     }
 
     /// Updates the version of a collection when a record is added or removed.
-    fn count_member(&mut self, writes: &mut disk::Batch, collection: Collection, version: Version) {
+    fn update_collection_version(&mut self, writes: &mut disk::Batch, collection: Collection, version: Version) {
         if let Some(old) = self.collections.insert(collection, version) {
-            self.hashes.remove(Element::Collection { collection: &collection, version: old });
+            self.hashes.remove(HashElement::Collection { collection: &collection, version: old });
         }
-        self.hashes.add(Element::Collection { collection: &collection, version });
+        self.hashes.add(HashElement::Collection { collection: &collection, version });
         stored::put_collection(writes, &collection, version);
     }
 
     /// Removes a tombstone, unless a record or a later tombstone has replaced it.
-    fn bury(&mut self, writes: &mut disk::Batch, key: &RecordKey, version: Version, txn_count: u64) {
-        if self.index.slot(key) != Some(Slot { version, stands: Stands::Tombstone(txn_count) }) {
+    fn remove_tombstone(&mut self, writes: &mut disk::Batch, key: &RecordKey, version: Version, txn_count: u64) {
+        if self.index.slot(key) != Some(IndexSlot { version, content: SlotContent::Tombstone(txn_count) }) {
             return;
         }
-        self.index.bury(key, self.place.txn_count);
-        self.hashes.remove(Element::Tombstone { key, version, txn_count });
+        self.index.remove_tombstone(key, self.applied_state.txn_count);
+        self.hashes.remove(HashElement::Tombstone { key, version, txn_count });
         stored::delete_tombstone(writes, key);
     }
 }

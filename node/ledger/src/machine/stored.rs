@@ -1,9 +1,9 @@
 //! The format of the state on disk and in snapshots. A state that is read back is hashed again, and the hashes are compared.
 
-use super::index::{Index, Slot, Stands};
-use super::outcomes::Outcomes;
-use super::{ConfigChain, Machine, Soundness};
-use crate::Fatal;
+use super::index::{IndexSlot, SlotContent, VersionIndex};
+use super::outcomes::TxnOutcomes;
+use super::{ConfigChain, StateMachine, StateVerification};
+use crate::FatalError;
 use bytes::Bytes;
 use claviger_core::cluster_config::SignedConfig;
 use claviger_core::codec::{Canonical, Malformed, Reader, Writer};
@@ -13,16 +13,16 @@ use claviger_core::member_list::{MemberList, SignedGenesis};
 use claviger_core::name::{Digest, Lineage, TxnId};
 use claviger_core::record::{Collection, RecordKey, Table, Version};
 use claviger_core::state::{
-    AppliedState, Element, Hashes, Remembered, STATE_KEY, Sum, collection_key, is_remembered, outcome_key,
-    split_record, tombstone_key,
+    AppliedState, HashElement, MachineEntry, STATE_KEY, StateHashes, StateSummary, collection_key, is_state_entry_key,
+    outcome_key, split_record, tombstone_key,
 };
-use claviger_core::txn::{Outcome, Put};
-use claviger_env::disk::{self, DiskFailed, Pair, Reading, Space};
+use claviger_core::txn::{Put, TxnOutcome};
+use claviger_env::disk::{self, DiskFailed, DiskReader, KeyValue, Space};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Key of this replica's [`Soundness`].
-const SOUNDNESS: &[u8] = b"l";
+/// Key of this replica's [`StateVerification`].
+const VERIFICATION_KEY: &[u8] = b"l";
 /// Domain separator of [`bound_to`].
 const BESIDE_DOMAIN: &[u8] = b"claviger/v1/beside\0";
 /// Highest revision and `txn_count` that are accepted. No cluster gets that far, and adding one must not overflow.
@@ -31,15 +31,15 @@ const COUNT_MAX: u64 = 1 << 62;
 const SCAN_PAIRS: usize = 1_024;
 
 /// True for data that concerns only this replica and stays out of snapshots.
-pub(crate) fn is_own(space: Space, key: &[u8]) -> bool {
-    space == Space::Machine && key == SOUNDNESS
+pub(crate) fn is_replica_local_key(space: Space, key: &[u8]) -> bool {
+    space == Space::Machine && key == VERIFICATION_KEY
 }
 
 /// True if this key can belong to a replicated state. Other pairs are not accepted from another node, because no hash covers them.
-pub(crate) fn is_of_state(space: Space, key: &[u8]) -> bool {
+pub(crate) fn is_replicated_state_key(space: Space, key: &[u8]) -> bool {
     match space {
         Space::Records => RecordKey::from_bytes(key).is_ok(),
-        Space::Machine => is_remembered(key),
+        Space::Machine => is_state_entry_key(key),
         _ => false,
     }
 }
@@ -60,12 +60,12 @@ impl From<DiskFailed> for LoadFailed {
     }
 }
 
-impl From<LoadFailed> for Fatal {
+impl From<LoadFailed> for FatalError {
     fn from(failed: LoadFailed) -> Self {
         match failed {
-            LoadFailed::Disk(failed) => Fatal::Disk(failed),
-            LoadFailed::Damaged(what) => Fatal::Damaged(what),
-            LoadFailed::NewerRelease(found) => Fatal::NewerRelease(found),
+            LoadFailed::Disk(failed) => FatalError::Disk(failed),
+            LoadFailed::Damaged(what) => FatalError::Damaged(what),
+            LoadFailed::NewerRelease(found) => FatalError::NewerRelease(found),
         }
     }
 }
@@ -76,16 +76,16 @@ impl From<Malformed> for LoadFailed {
     }
 }
 
-impl Machine {
-    /// Reads this replica's state and [`Soundness`], and hashes everything again. Fails if the hashes differ from the stored ones, or if the
+impl StateMachine {
+    /// Reads this replica's state and [`StateVerification`], and hashes everything again. Fails if the hashes differ from the stored ones, or if the
     /// config chain does not begin at the pinned lineage.
-    pub fn load(reading: &dyn Reading, pinned: Option<Lineage>) -> Result<Machine, LoadFailed> {
-        let (machine, sound) = Machine::gather(reading, pinned)?;
-        if !sound {
+    pub fn load(disk_reader: &dyn DiskReader, pinned: Option<Lineage>) -> Result<StateMachine, LoadFailed> {
+        let (machine, hashes_match) = StateMachine::read_state(disk_reader, pinned)?;
+        if !hashes_match {
             return Err(LoadFailed::Damaged("the state does not match its hash"));
         }
-        let own = reading.read(Space::Machine, SOUNDNESS)?;
-        let wanted = state_in(reading)?.map(|state| soundness_value(&machine.soundness, &state));
+        let own = disk_reader.read(Space::Machine, VERIFICATION_KEY)?;
+        let wanted = read_state_summary(disk_reader)?.map(|state| encode_verification(&machine.verification, &state));
         if own.as_deref() == wanted.as_deref() {
             Ok(machine)
         } else {
@@ -95,50 +95,54 @@ impl Machine {
 
     /// Reads a state, this replica's own or a received one. The flag is true if its hashes match the stored ones. Fails if the config chain
     /// does not begin at the pinned lineage.
-    pub fn gather(reading: &dyn Reading, pinned: Option<Lineage>) -> Result<(Machine, bool), LoadFailed> {
-        let mut loading = Loading { feature_level: readable_level(reading)?, ..Loading::default() };
-        scan_all(reading, Space::Records, |pair| loading.record(pair))?;
-        scan_all(reading, Space::Machine, |pair| loading.memory(pair))?;
-        let machine = loading.finish(pinned)?;
-        let Some(stored) = state_in(reading)? else {
-            let nothing = machine.place == AppliedState::default();
+    pub fn read_state(
+        disk_reader: &dyn DiskReader,
+        pinned: Option<Lineage>,
+    ) -> Result<(StateMachine, bool), LoadFailed> {
+        let mut loader =
+            StateLoader { feature_level: read_supported_feature_level(disk_reader)?, ..StateLoader::default() };
+        scan_all(disk_reader, Space::Records, |pair| loader.load_record(pair))?;
+        scan_all(disk_reader, Space::Machine, |pair| loader.load_machine_entry(pair))?;
+        let machine = loader.finish(pinned)?;
+        let Some(stored) = read_state_summary(disk_reader)? else {
+            let nothing = machine.applied_state == AppliedState::default();
             return if nothing { Ok((machine, true)) } else { Err(LoadFailed::Damaged("the state's end is missing")) };
         };
-        let sound = stored == machine.state();
-        Ok((machine, sound))
+        let hashes_match = stored == machine.encode_state_summary();
+        Ok((machine, hashes_match))
     }
 
     /// The position of the state, with its hashes.
-    pub fn sum(&self) -> Sum {
-        self.hashes.sum(self.place)
+    pub fn state_summary(&self) -> StateSummary {
+        self.hashes.summarize(self.applied_state)
     }
 
-    /// Stores the position of the state with its hashes, and this replica's [`Soundness`]. Returns the bytes to which [`bound_to`] binds other
+    /// Stores the position of the state with its hashes, and this replica's [`StateVerification`]. Returns the bytes to which [`bound_to`] binds other
     /// data.
     pub fn store_state(&self, writes: &mut disk::Batch) -> Vec<u8> {
-        let state = self.state();
+        let state = self.encode_state_summary();
         writes.put(Space::Machine, STATE_KEY, state.clone());
-        writes.put(Space::Machine, SOUNDNESS, soundness_value(&self.soundness, &state));
+        writes.put(Space::Machine, VERIFICATION_KEY, encode_verification(&self.verification, &state));
         state
     }
 
     /// Records that the state was installed from a snapshot as of `index`, which contained its position. Returns the same as
     /// [`Machine::store_state`].
-    pub fn store_installed(&mut self, index: u64, agreed: Option<u64>, writes: &mut disk::Batch) -> Vec<u8> {
-        self.soundness = Soundness { agreed, installed: Some(index), vouched: None };
-        let state = self.state();
-        writes.put(Space::Machine, SOUNDNESS, soundness_value(&self.soundness, &state));
+    pub fn store_snapshot_installed(&mut self, index: u64, agreed: Option<u64>, writes: &mut disk::Batch) -> Vec<u8> {
+        self.verification = StateVerification { agreed, installed: Some(index), confirmed: None };
+        let state = self.encode_state_summary();
+        writes.put(Space::Machine, VERIFICATION_KEY, encode_verification(&self.verification, &state));
         state
     }
 
-    fn state(&self) -> Vec<u8> {
-        self.sum().to_bytes()
+    fn encode_state_summary(&self) -> Vec<u8> {
+        self.state_summary().to_bytes()
     }
 }
 
 /// The feature level of a state. Fails if this release cannot read it. Check it first: everything else may have unknown formats.
-pub(crate) fn readable_level(reading: &dyn Reading) -> Result<FeatureLevel, LoadFailed> {
-    let Some(stored) = reading.read(Space::Records, &FeatureLevel::key().to_array())? else {
+pub(crate) fn read_supported_feature_level(disk_reader: &dyn DiskReader) -> Result<FeatureLevel, LoadFailed> {
+    let Some(stored) = disk_reader.read(Space::Records, &FeatureLevel::record_key().to_array())? else {
         return Ok(FeatureLevel::FIRST);
     };
     let level = FeatureLevel::from_bytes(split_record(&stored)?.1)?;
@@ -147,97 +151,97 @@ pub(crate) fn readable_level(reading: &dyn Reading) -> Result<FeatureLevel, Load
 
 /// A state while it is being read.
 #[derive(Default)]
-struct Loading {
+struct StateLoader {
     feature_level: FeatureLevel,
-    place: AppliedState,
-    index: Index,
+    applied_state: AppliedState,
+    index: VersionIndex,
     collections: BTreeMap<Collection, Version>,
     tombstones: Vec<(u64, RecordKey, Version)>,
-    outcomes: Outcomes,
-    hashes: Hashes,
-    soundness: Soundness,
+    outcomes: TxnOutcomes,
+    hashes: StateHashes,
+    verification: StateVerification,
     genesis: Option<SignedGenesis>,
-    links: Vec<SignedConfig>,
-    roster: Option<MemberList>,
+    configs: Vec<SignedConfig>,
+    member_list: Option<MemberList>,
 }
 
-impl Loading {
-    fn record(&mut self, (key, stored): Pair) -> Result<(), LoadFailed> {
+impl StateLoader {
+    fn load_record(&mut self, (key, stored): KeyValue) -> Result<(), LoadFailed> {
         let key = RecordKey::from_bytes(&key)?;
         let (version, value) = split_record(&stored)?;
         let digest = crypto::sha256(&[value]);
-        self.hashes.add(Element::Record { key: &key, version, digest: &digest });
-        self.index.set(key, Slot { version, stands: Stands::Record(digest) });
+        self.hashes.add(HashElement::Record { key: &key, version, digest: &digest });
+        self.index.set(key, IndexSlot { version, content: SlotContent::Record(digest) });
         match key.table {
             Table::Genesis => self.genesis = Some(SignedGenesis::from_bytes(value)?),
-            Table::ClusterConfig => self.links.push(SignedConfig::from_bytes(value)?),
-            Table::MemberList => self.roster = Some(MemberList::from_bytes(value)?),
+            Table::ClusterConfig => self.configs.push(SignedConfig::from_bytes(value)?),
+            Table::MemberList => self.member_list = Some(MemberList::from_bytes(value)?),
             _ => (), // the state machine interprets no other table
         }
         Ok(())
     }
 
-    fn memory(&mut self, (key, stored): Pair) -> Result<(), LoadFailed> {
-        let remembered = Remembered::read(&key, &stored)?;
-        if let Some(element) = remembered.element() {
+    fn load_machine_entry(&mut self, (key, stored): KeyValue) -> Result<(), LoadFailed> {
+        let remembered = MachineEntry::read(&key, &stored)?;
+        if let Some(element) = remembered.hash_element() {
             self.hashes.add(element);
         }
         match remembered {
-            Remembered::Collection(collection, version) => drop(self.collections.insert(collection, version)),
-            Remembered::Outcome(txn_count, id, outcome) => self.outcome(txn_count, id, outcome)?,
-            Remembered::Tombstone(key, version, txn_count) => self.tombstone(key, version, txn_count)?,
-            Remembered::State(sum) => self.state(&sum)?,
-            Remembered::Beside if key == SOUNDNESS => self.soundness(Reader::new(&stored))?,
-            Remembered::Beside => (), // the position in the log, which `raft/store.rs` reads
+            MachineEntry::Collection(collection, version) => drop(self.collections.insert(collection, version)),
+            MachineEntry::Outcome(txn_count, id, outcome) => self.load_outcome(txn_count, id, outcome)?,
+            MachineEntry::Tombstone(key, version, txn_count) => self.load_tombstone(key, version, txn_count)?,
+            MachineEntry::State(sum) => self.load_state_summary(&sum)?,
+            MachineEntry::NotInState if key == VERIFICATION_KEY => self.load_verification(Reader::new(&stored))?,
+            MachineEntry::NotInState => (), // the position in the log, which `raft/store.rs` reads
         }
         Ok(())
     }
 
-    fn outcome(&mut self, txn_count: u64, id: TxnId, outcome: Outcome) -> Result<(), LoadFailed> {
+    fn load_outcome(&mut self, txn_count: u64, id: TxnId, outcome: TxnOutcome) -> Result<(), LoadFailed> {
         let first = self.outcomes.insert(txn_count, id, outcome);
         if first { Ok(()) } else { Err(LoadFailed::Damaged("a transaction has two outcomes")) }
     }
 
-    fn tombstone(&mut self, key: RecordKey, version: Version, txn_count: u64) -> Result<(), LoadFailed> {
+    fn load_tombstone(&mut self, key: RecordKey, version: Version, txn_count: u64) -> Result<(), LoadFailed> {
         self.tombstones.push((txn_count, key, version));
-        match self.index.set(key, Slot { version, stands: Stands::Tombstone(txn_count) }) {
+        match self.index.set(key, IndexSlot { version, content: SlotContent::Tombstone(txn_count) }) {
             None => Ok(()),
             Some(_) => Err(LoadFailed::Damaged("a record stands where a tombstone does")),
         }
     }
 
     /// The hashes are compared after everything was read.
-    fn state(&mut self, sum: &Sum) -> Result<(), LoadFailed> {
-        self.place = sum.place;
-        if self.place.sequence.max(self.place.txn_count) > COUNT_MAX {
+    fn load_state_summary(&mut self, sum: &StateSummary) -> Result<(), LoadFailed> {
+        self.applied_state = sum.applied;
+        if self.applied_state.revision.max(self.applied_state.txn_count) > COUNT_MAX {
             return Err(LoadFailed::Damaged("the state's counters are too high"));
         }
         Ok(())
     }
 
-    fn soundness(&mut self, mut v: Reader<'_>) -> Result<(), LoadFailed> {
+    fn load_verification(&mut self, mut v: Reader<'_>) -> Result<(), LoadFailed> {
         let mut position = || Ok::<_, Malformed>(if v.bool()? { Some(v.u64()?) } else { None });
-        self.soundness = Soundness { agreed: position()?, installed: position()?, vouched: None };
+        self.verification = StateVerification { agreed: position()?, installed: position()?, confirmed: None };
         // `Machine::load` compares the whole value, when the state is known.
         Digest::read(&mut v)?;
-        Ok(v.end()?)
+        Ok(v.expect_end()?)
     }
 
-    fn finish(mut self, pinned: Option<Lineage>) -> Result<Machine, LoadFailed> {
+    fn finish(mut self, pinned_lineage: Option<Lineage>) -> Result<StateMachine, LoadFailed> {
         self.tombstones.sort_unstable();
-        let chain = match (self.genesis, self.roster) {
+        let chain = match (self.genesis, self.member_list) {
             (None, None) => ConfigChain::default(),
-            (Some(genesis), Some(roster)) => {
-                ConfigChain::walk(genesis, self.links, roster).map_err(LoadFailed::Damaged)?
+            (Some(genesis), Some(member_list)) => {
+                ConfigChain::verify_from_genesis(genesis, self.configs, member_list).map_err(LoadFailed::Damaged)?
             }
             _ => return Err(LoadFailed::Damaged("genesis or roster is missing")),
         };
-        if chain.lineage().is_some_and(|found| pinned != Some(found)) {
+        if chain.lineage().is_some_and(|found| pinned_lineage != Some(found)) {
             return Err(LoadFailed::Damaged("the state is of another cluster"));
         }
-        Ok(Machine {
-            pinned,
-            place: self.place,
+        Ok(StateMachine {
+            pinned_lineage,
+            applied_state: self.applied_state,
             index: Arc::new(self.index),
             collections: self.collections,
             tombstones: VecDeque::from(self.tombstones),
@@ -246,21 +250,21 @@ impl Loading {
             feature_level: self.feature_level,
             hashes: self.hashes,
             recent: VecDeque::new(),
-            soundness: self.soundness,
-            seats: Vec::new(),
+            verification: self.verification,
+            voter_sets: Vec::new(),
         })
     }
 }
 
 /// Reads all pairs of a space in order.
 pub(crate) fn scan_all(
-    reading: &dyn Reading,
+    disk_reader: &dyn DiskReader,
     space: Space,
-    mut each: impl FnMut(Pair) -> Result<(), LoadFailed>,
+    mut each: impl FnMut(KeyValue) -> Result<(), LoadFailed>,
 ) -> Result<(), LoadFailed> {
     let mut from = Vec::new();
     loop {
-        let pairs = reading.scan(space, &from, None, SCAN_PAIRS)?;
+        let pairs = disk_reader.scan(space, &from, None, SCAN_PAIRS)?;
         let Some((last, _)) = pairs.last() else { return Ok(()) };
         from = [last, &[0][..]].concat();
         pairs.into_iter().try_for_each(&mut each)?;
@@ -289,7 +293,7 @@ pub(super) fn put_collection(writes: &mut disk::Batch, collection: &Collection, 
     writes.put(Space::Machine, collection_key(collection), version.to_be_bytes().to_vec());
 }
 
-pub(super) fn put_outcome(writes: &mut disk::Batch, txn_count: u64, id: &TxnId, outcome: &Outcome) {
+pub(super) fn put_outcome(writes: &mut disk::Batch, txn_count: u64, id: &TxnId, outcome: &TxnOutcome) {
     writes.put(Space::Machine, outcome_key(txn_count, id), outcome.to_bytes());
 }
 
@@ -297,27 +301,27 @@ pub(super) fn delete_outcome(writes: &mut disk::Batch, txn_count: u64, id: &TxnI
     writes.delete(Space::Machine, outcome_key(txn_count, id));
 }
 
-/// The stored form of [`Soundness`], bound to its state, so that an older value beside a newer state is detected.
-fn soundness_value(soundness: &Soundness, state: &[u8]) -> Vec<u8> {
+/// The stored form of [`StateVerification`], bound to its state, so that an older value beside a newer state is detected.
+fn encode_verification(verification: &StateVerification, state: &[u8]) -> Vec<u8> {
     let mut w = Writer::default();
-    for position in [soundness.agreed, soundness.installed] {
+    for position in [verification.agreed, verification.installed] {
         w.bool(position.is_some());
         if let Some(index) = position {
             w.u64(index);
         }
     }
     let value = w.into_bytes();
-    let bound = bound_to(state, &[SOUNDNESS, &value]);
+    let bound = digest_bound_to_state(state, &[VERIFICATION_KEY, &value]);
     [&value[..], &bound.0].concat()
 }
 
-/// The encoded [`Sum`] of a stored state, if there is one.
-pub(crate) fn state_in(reading: &dyn Reading) -> Result<Option<Bytes>, DiskFailed> {
-    reading.read(Space::Machine, STATE_KEY)
+/// The encoded [`StateSummary`] of a stored state, if there is one.
+pub(crate) fn read_state_summary(disk_reader: &dyn DiskReader) -> Result<Option<Bytes>, DiskFailed> {
+    disk_reader.read(Space::Machine, STATE_KEY)
 }
 
 /// Binds data that is not part of a state to the state with which it was stored: SHA-256 over both.
-pub(crate) fn bound_to(state: &[u8], parts: &[&[u8]]) -> Digest {
+pub(crate) fn digest_bound_to_state(state: &[u8], parts: &[&[u8]]) -> Digest {
     let digests: Vec<u8> = parts.iter().flat_map(|part| crypto::sha256(&[part]).0).collect();
     crypto::sha256(&[BESIDE_DOMAIN, &crypto::sha256(&[state]).0, &digests])
 }

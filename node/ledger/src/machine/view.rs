@@ -1,32 +1,32 @@
 //! The records at one revision, for readers: a pinned view of the disk, and the index in memory, which avoids most disk reads.
 
-use super::index::{Known, Slot, Stands};
-use super::{AppliedState, ConfigChain, Index};
-use crate::{Fatal, Halt, Revision};
+use super::index::{IndexLookup, IndexSlot, SlotContent};
+use super::{AppliedState, ConfigChain, VersionIndex};
+use crate::{AppliedPosition, FatalError, HaltHandle};
 use bytes::Bytes;
 use claviger_core::cluster_config::SignedConfig;
 use claviger_core::codec::{Canonical, Malformed};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::member_list::{MemberList, SignedGenesis};
-use claviger_core::record::{Collection, Record, RecordKey, Version, View};
+use claviger_core::record::{Collection, Record, RecordKey, RecordView, Version};
 use claviger_core::state::{collection_key, split_record, tombstone_key};
-use claviger_env::disk::{DiskFailed, Reading, Space};
+use claviger_env::disk::{DiskFailed, DiskReader, Space};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// What the state machine publishes after each durable batch.
-pub(crate) struct Published {
-    pub place: AppliedState,
+pub(crate) struct PublishedState {
+    pub applied_state: AppliedState,
     /// Log index of the last applied entry.
-    pub applied: u64,
+    pub applied_index: u64,
     /// The disk, pinned at this revision.
-    pub pin: Arc<dyn Reading>,
+    pub pinned_disk: Arc<dyn DiskReader>,
     /// The index may be ahead of this revision.
-    pub index: Arc<Index>,
+    pub index: Arc<VersionIndex>,
     pub chain: Arc<ConfigChain>,
     pub feature_level: FeatureLevel,
     /// Halts the node if the disk fails.
-    pub halt: Halt,
+    pub halt: HaltHandle,
 }
 
 /// The records at one revision. Cheap to clone. Do not hold it for long: meanwhile the disk keeps the old versions of the data.
@@ -35,17 +35,23 @@ pub(crate) struct Published {
 /// Reads panic if the disk fails, after the node was told to stop. If the record seemed to be absent instead, that could grant what the
 /// record forbids.
 #[derive(Clone)]
-pub struct LedgerView(pub(crate) Arc<Published>);
+pub struct LedgerView(pub(crate) Arc<PublishedState>);
 
 impl LedgerView {
     /// `started_at` is zero: a view alone says nothing about freshness.
-    pub fn revision(&self) -> Revision {
-        let AppliedState { sequence, txn_count, time } = self.0.place;
-        Revision { sequence, index: self.0.applied, txn_count, cluster_time: time, started_at: Duration::ZERO }
+    pub fn applied_position(&self) -> AppliedPosition {
+        let AppliedState { revision, txn_count, time } = self.0.applied_state;
+        AppliedPosition {
+            revision,
+            index: self.0.applied_index,
+            txn_count,
+            cluster_time: time,
+            started_at: Duration::ZERO,
+        }
     }
 
     /// The newest config of the chain. `None` before the cluster init.
-    pub fn head(&self) -> Option<&SignedConfig> {
+    pub fn newest_config(&self) -> Option<&SignedConfig> {
         self.0.chain.head()
     }
 
@@ -54,8 +60,8 @@ impl LedgerView {
     }
 
     /// The newest member list. `None` before the cluster init.
-    pub fn roster(&self) -> Option<&MemberList> {
-        self.0.chain.roster()
+    pub fn member_list(&self) -> Option<&MemberList> {
+        self.0.chain.member_list()
     }
 
     /// The genesis with its countersignatures. `None` before the cluster init.
@@ -64,68 +70,76 @@ impl LedgerView {
     }
 
     /// What the index knows of `key` at this revision. The index has all records and tombstones.
-    fn known(&self, key: &RecordKey) -> Known {
-        self.0.index.known(key, &self.0.place)
+    fn lookup_in_index(&self, key: &RecordKey) -> IndexLookup {
+        self.0.index.lookup_at_state(key, &self.0.applied_state)
     }
 
     fn read(&self, space: Space, key: &[u8]) -> Option<Bytes> {
-        self.answer(self.0.pin.read(space, key))
+        self.unwrap_or_halt_on_disk_error(self.0.pinned_disk.read(space, key))
     }
 
-    fn answer<T>(&self, read: Result<T, DiskFailed>) -> T {
+    fn unwrap_or_halt_on_disk_error<T>(&self, read: Result<T, DiskFailed>) -> T {
         read.unwrap_or_else(|failed| {
-            self.0.halt.halt(Fatal::Disk(failed));
+            self.0.halt.halt(FatalError::Disk(failed));
             panic!("the disk failed while a record was read; the node ends");
         })
     }
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, limit: usize) -> Vec<(RecordKey, Record)> {
-        let pairs = self.answer(self.0.pin.scan(Space::Records, from, to, limit));
-        pairs.iter().map(|(key, stored)| (self.sound(RecordKey::from_bytes(key)), self.parse(stored))).collect()
+        let pairs = self.unwrap_or_halt_on_disk_error(self.0.pinned_disk.scan(Space::Records, from, to, limit));
+        pairs
+            .iter()
+            .map(|(key, stored)| (self.unwrap_or_halt_on_damage(RecordKey::from_bytes(key)), self.parse_record(stored)))
+            .collect()
     }
 
-    fn parse(&self, stored: &[u8]) -> Record {
+    fn parse_record(&self, stored: &[u8]) -> Record {
         let parsed = split_record(stored).map(|(version, value)| Record { version, value: value.to_vec() });
-        self.sound(parsed)
+        self.unwrap_or_halt_on_damage(parsed)
     }
 
-    fn sound<T>(&self, parsed: Result<T, Malformed>) -> T {
+    fn unwrap_or_halt_on_damage<T>(&self, parsed: Result<T, Malformed>) -> T {
         parsed.unwrap_or_else(|_| {
-            self.0.halt.halt(Fatal::Damaged("a stored record"));
+            self.0.halt.halt(FatalError::Damaged("a stored record"));
             panic!("a stored record is damaged; the node ends");
         })
     }
 }
 
-impl View for LedgerView {
+impl RecordView for LedgerView {
     fn record(&self, key: &RecordKey) -> Option<Record> {
-        match self.known(key) {
-            Known::Nothing | Known::Slot(Slot { stands: Stands::Tombstone(_), .. }) => None,
-            Known::Changed | Known::Slot(Slot { stands: Stands::Record(_), .. }) => {
-                self.read(Space::Records, &key.to_array()).map(|stored| self.parse(&stored))
+        match self.lookup_in_index(key) {
+            IndexLookup::Nothing | IndexLookup::Slot(IndexSlot { content: SlotContent::Tombstone(_), .. }) => None,
+            IndexLookup::Changed | IndexLookup::Slot(IndexSlot { content: SlotContent::Record(_), .. }) => {
+                self.read(Space::Records, &key.to_array()).map(|stored| self.parse_record(&stored))
             }
         }
     }
 
     fn version(&self, key: &RecordKey) -> Version {
-        match self.known(key) {
-            Known::Slot(slot) => return slot.version,
-            Known::Nothing => return 0,
-            Known::Changed => {}
+        match self.lookup_in_index(key) {
+            IndexLookup::Slot(slot) => return slot.version,
+            IndexLookup::Nothing => return 0,
+            IndexLookup::Changed => {}
         }
         let stored = self.read(Space::Records, &key.to_array());
         match stored.or_else(|| self.read(Space::Machine, &tombstone_key(key))) {
-            Some(stored) => self.parse(&stored).version,
+            Some(stored) => self.parse_record(&stored).version,
             None => 0,
         }
     }
 
-    fn members_version(&self, collection: &Collection) -> Version {
+    fn collection_version(&self, collection: &Collection) -> Version {
         let stored = self.read(Space::Machine, &collection_key(collection));
-        stored.map_or(0, |stored| self.parse(&stored).version)
+        stored.map_or(0, |stored| self.parse_record(&stored).version)
     }
 
-    fn members(&self, collection: &Collection, after: Option<[u8; 32]>, limit: usize) -> Vec<(RecordKey, Record)> {
+    fn scan_collection(
+        &self,
+        collection: &Collection,
+        after: Option<[u8; 32]>,
+        limit: usize,
+    ) -> Vec<(RecordKey, Record)> {
         let prefix = collection.prefix();
         let from = match after {
             Some(tag) => [&prefix[..], &tag, &[0]].concat(),
@@ -134,7 +148,7 @@ impl View for LedgerView {
         self.scan(&from, Some(&[&prefix[..], &[0xff; 33]].concat()), limit)
     }
 
-    fn all(&self, after: Option<&RecordKey>, limit: usize) -> Vec<(RecordKey, Record)> {
+    fn scan_all(&self, after: Option<&RecordKey>, limit: usize) -> Vec<(RecordKey, Record)> {
         let from = after.map_or_else(Vec::new, |after| [&after.to_array()[..], &[0]].concat());
         self.scan(&from, None, limit)
     }

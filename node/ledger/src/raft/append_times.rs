@@ -4,9 +4,9 @@ use claviger_env::runtime::Instant;
 use std::time::Duration;
 
 /// Old times are merged when there are this many.
-const MOMENTS_MAX: usize = 4_096;
+const TIMES_MAX: usize = 4_096;
 /// Two times are merged if the time between them is less than their age divided by this.
-const PARTS: u32 = 64;
+const AGE_PRECISION_DIVISOR: u32 = 64;
 
 /// The end of the log after each append, and the time. Old times are merged to save memory, so an age is too high by 1/64 at most.
 #[derive(Default)]
@@ -16,9 +16,9 @@ impl AppendTimes {
     /// Records that the log now ends at `last`.
     pub fn push(&mut self, last: u64, now: Instant) {
         self.0.push((last, now));
-        if self.0.len() >= MOMENTS_MAX {
+        if self.0.len() >= TIMES_MAX {
             self.0.dedup_by(|later, earlier| {
-                let close = (later.1 - earlier.1) * PARTS < now - earlier.1;
+                let close = (later.1 - earlier.1) * AGE_PRECISION_DIVISOR < now - earlier.1;
                 if close {
                     earlier.0 = later.0;
                 }
@@ -28,7 +28,7 @@ impl AppendTimes {
     }
 
     /// Removes the entries from `index` on.
-    pub fn cut_from(&mut self, index: u64) {
+    pub fn truncate_from(&mut self, index: u64) {
         let from = self.0.partition_point(|(last, _)| *last < index);
         // The first time from there on may also stand for entries that stay.
         self.0.truncate(from + 1);
@@ -55,22 +55,25 @@ mod tests {
         let at = |index: u64| start + Duration::from_millis(10 * index);
         let (mut times, last) = (AppendTimes::default(), 100_000);
         (1..=last).for_each(|index| times.push(index, at(index)));
-        assert!(times.0.len() < MOMENTS_MAX);
+        assert!(times.0.len() < TIMES_MAX);
         for index in [1, 77, 50_000, 99_990, last] {
-            let (true_age, told) = (at(last) - at(index), times.age(index, at(last)));
-            assert!(told >= true_age && told <= true_age + true_age / 60, "{index}: {told:?}, not {true_age:?}");
+            let (true_age, reported) = (at(last) - at(index), times.age(index, at(last)));
+            assert!(
+                reported >= true_age && reported <= true_age + true_age / 60,
+                "{index}: {reported:?}, not {true_age:?}"
+            );
         }
         assert_eq!(times.age(last + 1, at(last)), Duration::ZERO);
     }
 
     #[test]
-    fn an_entry_in_the_place_of_a_truncated_one_is_as_old_as_itself() {
+    fn entry_that_replaces_a_truncated_one_gets_its_own_age() {
         let start = runtime::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut times = AppendTimes::default();
         times.push(5, at(0));
         times.push(9, at(1));
-        times.cut_from(8);
+        times.truncate_from(8);
         times.push(8, at(50));
         let ages = [5, 7, 8, 9].map(|index| times.age(index, at(60)).as_secs());
         assert_eq!(ages, [60, 59, 10, 0]);

@@ -5,7 +5,7 @@
 //! applied when it was elected, and the others say what they have applied. So each of openraft's requests is replaced by one that begins
 //! there. If the follower accepts that, its log matches the leader's up to there, and so also at the entries that openraft asked about.
 
-use super::log::Log;
+use super::log::RaftLog;
 use super::{LogId, Types};
 use openraft::raft::AppendEntriesRequest;
 
@@ -14,31 +14,31 @@ const ENTRIES_MAX: u64 = 300;
 
 /// The part of the leader's log that one follower is expected to have.
 pub(super) struct CommonPrefix {
-    log: Log,
+    log: RaftLog,
     last: LogId,
 }
 
 impl CommonPrefix {
     /// Call this while the node leads: then its log contains everything that it has applied.
-    pub fn expect_applied(log: &Log) -> Option<CommonPrefix> {
+    pub fn from_last_applied(log: &RaftLog) -> Option<CommonPrefix> {
         Some(CommonPrefix { log: log.clone(), last: log.last_applied()? })
     }
 
     /// An earlier prefix, for a follower that lacks this one and has applied the log up to `applied`. `None` if the leader's log does
     /// not contain that entry.
     pub fn shorten_to(self, applied: LogId) -> Option<CommonPrefix> {
-        (applied < self.last && self.log.holds_entry(&applied)).then_some(CommonPrefix { last: applied, ..self })
+        (applied < self.last && self.log.contains_entry(&applied)).then_some(CommonPrefix { last: applied, ..self })
     }
 
     /// A request that begins after the prefix, and whose success implies that of `request`. `None` if `request` begins no earlier.
-    pub fn skip(&self, request: &AppendEntriesRequest<Types>) -> Option<AppendEntriesRequest<Types>> {
+    pub fn request_after_prefix(&self, request: &AppendEntriesRequest<Types>) -> Option<AppendEntriesRequest<Types>> {
         let next = self.last.index + 1;
         if request.prev_log_id >= Some(self.last) {
             return None;
         }
         let mut entries: Vec<_> = request.entries.iter().filter(|entry| entry.log_id.index >= next).cloned().collect();
         if entries.is_empty() {
-            entries = self.log.read(next, next + ENTRIES_MAX).ok()?;
+            entries = self.log.read_entries(next, next + ENTRIES_MAX).ok()?;
         }
         // A node stores its vote for another leader before it takes that leader's entries.
         let is_own_log = self.log.vote().is_some_and(|vote| vote.leader_id == request.vote.leader_id);

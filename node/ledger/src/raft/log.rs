@@ -3,10 +3,10 @@
 
 use super::log_cache::LogCache;
 use super::log_size::LogSize;
-use super::wire::{Unreadable, Wire, decode, encode};
-use super::{Entry, LeaderId, LogId, Membership, Types, Vote, ballot, position};
-use crate::watermark::{MARK_MS_MAX, Need, Reach, WatermarkWriter};
-use crate::{Fatal, Halt};
+use super::wire::{InvalidMessage, WireFormat, decode, encode};
+use super::{Entry, LeaderId, LogId, Membership, Types, Vote, log_id_to_position, vote_to_ballot};
+use crate::watermark::{LogProgress, MARK_MS_MAX, WatermarkUrgency, WatermarkWriter};
+use crate::{FatalError, HaltHandle};
 use bytes::Bytes;
 use claviger_core::mutation;
 use claviger_core::name::NodeId;
@@ -29,8 +29,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-const VOTE: &[u8] = b"vote";
-const PURGED: &[u8] = b"purged";
+const VOTE_KEY: &[u8] = b"vote";
+const PURGED_KEY: &[u8] = b"purged";
 /// Maximum size of the entries in one append to a peer, or in one read by the state machine, in bytes: a frame without its overhead.
 const READ_BYTES_MAX: usize = BATCH_BYTES_MAX + (512 << 10);
 /// Number of entries that the start reads at a time.
@@ -38,91 +38,117 @@ const OPEN_PAIRS: usize = 16;
 
 /// The log, shared by its writer and all its readers.
 #[derive(Clone)]
-pub(crate) struct Log(Arc<Shared>);
+pub(crate) struct RaftLog(Arc<RaftLogState>);
 
-struct Shared {
+struct RaftLogState {
     disk: Arc<dyn Disk>,
-    halt: Halt,
+    halt: HaltHandle,
     watermarks: Arc<WatermarkWriter>,
     cache: Mutex<LogCache>,
     /// One more than the last applied index. Applied entries must never be truncated.
     applied_end: AtomicU64,
     /// Notified when more entries have become durable.
-    settled: Notify,
+    durable_notify: Notify,
     /// Notified when a new watermark may be due.
-    unmarked: Notify,
+    watermark_notify: Notify,
 }
 
-impl Log {
+impl RaftLog {
     /// Reads log and vote from the disk.
-    pub fn open(disk: Arc<dyn Disk>, watermarks: Arc<WatermarkWriter>, halt: Halt) -> Result<Log, Fatal> {
-        let read = |key| disk.read(Space::Raft, key).map_err(Fatal::Disk);
-        let purged = read(PURGED)?.map(decode::<LogId>).transpose().map_err(damaged)?;
-        let vote = read(VOTE)?.map(decode::<Vote>).transpose().map_err(damaged)?;
-        let Found { last, first_batch, log_size } = read_all(&*disk, purged)?;
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        watermarks: Arc<WatermarkWriter>,
+        halt: HaltHandle,
+    ) -> Result<RaftLog, FatalError> {
+        let read = |key| disk.read(Space::Raft, key).map_err(FatalError::Disk);
+        let purged = read(PURGED_KEY)?.map(decode::<LogId>).transpose().map_err(damaged_log_error)?;
+        let vote = read(VOTE_KEY)?.map(decode::<Vote>).transpose().map_err(damaged_log_error)?;
+        let LogScan { last, first_batch, log_size } = scan_whole_log(&*disk, purged)?;
         let durable_end = last.map_or(0, |l| l.index + 1);
         let mut cache =
             LogCache { durable_end, durable: last, last, purged, vote, first_batch, log_size, ..LogCache::default() };
         // Append times are not stored, so ages count from this start.
         last.iter().for_each(|last| cache.append_times.push(last.index, runtime::now()));
         let (cache, applied_end) = (Mutex::new(cache), AtomicU64::new(0));
-        let (settled, unmarked) = (Notify::new(), Notify::new());
-        Ok(Log(Arc::new(Shared { disk, halt, watermarks, cache, applied_end, settled, unmarked })))
+        let (durable_notify, watermark_notify) = (Notify::new(), Notify::new());
+        Ok(RaftLog(Arc::new(RaftLogState {
+            disk,
+            halt,
+            watermarks,
+            cache,
+            applied_end,
+            durable_notify,
+            watermark_notify,
+        })))
     }
 
     /// The durable vote, and the last entry that is durable in the log.
-    pub fn reach(&self) -> Reach {
+    pub fn durable_progress(&self) -> LogProgress {
         let cache = self.0.cache.lock();
-        (cache.vote.as_ref().map(ballot), cache.durable.as_ref().map(position))
+        (cache.vote.as_ref().map(vote_to_ballot), cache.durable.as_ref().map(log_id_to_position))
     }
 
     /// As [`RaftLog::durable_progress`], but also counts entries whose effects are durable in the state. A log that
     /// ends before the state has lost nothing: the next start begins it where the state ends. Watermarks use
     /// `durable_progress`, because they describe only the log.
-    pub fn holds(&self) -> Reach {
+    pub fn held_progress(&self) -> LogProgress {
         let cache = self.0.cache.lock();
-        (cache.vote.as_ref().map(ballot), cache.held().as_ref().map(position))
+        (cache.vote.as_ref().map(vote_to_ballot), cache.last_held().as_ref().map(log_id_to_position))
     }
 
-    pub fn last(&self) -> Option<LogId> {
+    pub fn last_log_id(&self) -> Option<LogId> {
         self.0.cache.lock().last
     }
 
     /// Adds the writes to `batch` that make `node` the only voter, before Raft begins: a membership entry after `last`,
     /// in a new term in which the node leads, and the vote for that term. Unless `log_reaches_last`, the log is cleared
     /// and begins after `last`.
-    pub fn begin_alone(last: LogId, reaches: bool, vote: Option<Vote>, node: NodeId, batch: &mut Batch) {
+    pub fn force_single_voter(
+        last: LogId,
+        log_reaches_last: bool,
+        vote: Option<Vote>,
+        node: NodeId,
+        batch: &mut Batch,
+    ) {
         let term = last.leader_id.term.max(vote.map_or(0, |vote| vote.leader_id.term)) + 1;
         let (leader_id, index) = (LeaderId { term, node_id: node.0 }, last.index + 1);
         let alone = Membership::new_with_defaults(vec![BTreeSet::from([node.0])], []);
         let entry = Entry { log_id: RaftLogId { leader_id, index }, payload: EntryPayload::Membership(alone) };
-        if !reaches {
-            batch.delete_range(Space::Log, key(0), key(u64::MAX)).put(Space::Raft, PURGED, encode(&last));
+        if !log_reaches_last {
+            batch.delete_range(Space::Log, entry_key(0), entry_key(u64::MAX)).put(
+                Space::Raft,
+                PURGED_KEY,
+                encode(&last),
+            );
         }
-        batch.put(Space::Log, key(index), encode(&entry));
-        batch.put(Space::Raft, VOTE, encode(&Vote { leader_id, committed: true }));
+        batch.put(Space::Log, entry_key(index), encode(&entry));
+        batch.put(Space::Raft, VOTE_KEY, encode(&Vote { leader_id, committed: true }));
     }
 
     /// Writes a watermark when more entries have become durable, at most every `MARK_MS_MAX`.
-    pub async fn keep_marked(self) {
+    pub async fn write_watermarks_forever(self) {
         loop {
-            self.0.unmarked.notified().await;
-            if self.mark(Need::Soon).await.is_err() {
+            self.0.watermark_notify.notified().await;
+            if self.write_watermark(WatermarkUrgency::Soon).await.is_err() {
                 return;
             }
             runtime::sleep(Duration::from_millis(MARK_MS_MAX)).await;
         }
     }
 
-    async fn mark(&self, need: Need) -> Result<(), io::Error> {
-        self.0.watermarks.record(need, || self.reach()).await.map_err(|failed| self.failed(failed))
+    async fn write_watermark(&self, urgency: WatermarkUrgency) -> Result<(), io::Error> {
+        self.0
+            .watermarks
+            .record_progress(urgency, || self.durable_progress())
+            .await
+            .map_err(|failed| self.halt_on_disk_error(failed))
     }
 
     /// Records that the state machine has applied everything up to `last`, durably.
-    pub fn applied(&self, last: LogId) {
+    pub fn set_applied(&self, last: LogId) {
         self.0.applied_end.fetch_max(last.index + 1, Ordering::Relaxed);
-        self.0.cache.lock().apply(last);
-        self.0.settled.notify_waiters();
+        self.0.cache.lock().set_applied(last);
+        self.0.durable_notify.notify_waiters();
     }
 
     pub fn last_applied(&self) -> Option<LogId> {
@@ -130,58 +156,59 @@ impl Log {
     }
 
     /// Records that a durable snapshot covers everything up to `upto`.
-    pub fn covered(&self, upto: LogId) {
-        self.0.cache.lock().cover(upto);
-        self.0.unmarked.notify_one();
+    pub fn set_covered_by_snapshot(&self, upto: LogId) {
+        self.0.cache.lock().set_covered_by_snapshot(upto);
+        self.0.watermark_notify.notify_one();
     }
 
     /// Waits until an entry and everything before it are durable on this node: in the log, or as effects in the state.
-    pub async fn durable(&self, id: LogId) {
+    pub async fn wait_until_durable(&self, id: LogId) {
         loop {
-            let mut settled = pin!(self.0.settled.notified());
-            settled.as_mut().enable();
-            if self.has(&id) {
+            let mut durable_notify = pin!(self.0.durable_notify.notified());
+            durable_notify.as_mut().enable();
+            if self.is_durable(&id) {
                 return;
             }
-            settled.await;
+            durable_notify.await;
         }
     }
 
-    fn has(&self, id: &LogId) -> bool {
+    fn is_durable(&self, id: &LogId) -> bool {
         if id.index < self.0.applied_end.load(Ordering::Relaxed) {
             return true;
         }
         if id.index >= self.0.cache.lock().durable_end {
             return false;
         }
-        self.read(id.index, id.index + 1).is_ok_and(|found| found.first().is_some_and(|entry| entry.log_id == *id))
+        self.read_entries(id.index, id.index + 1)
+            .is_ok_and(|found| found.first().is_some_and(|entry| entry.log_id == *id))
     }
 
     /// True if the log contains exactly this entry. False if a snapshot has replaced it.
-    pub fn holds_entry(&self, id: &LogId) -> bool {
-        let found = self.read(id.index, id.index.saturating_add(1));
+    pub fn contains_entry(&self, id: &LogId) -> bool {
+        let found = self.read_entries(id.index, id.index.saturating_add(1));
         found.is_ok_and(|found| found.first().is_some_and(|entry| entry.log_id == *id))
     }
 
-    pub fn log_size<T>(&self, look: impl FnOnce(&LogSize) -> T) -> T {
-        look(&self.0.cache.lock().log_size)
+    pub fn with_log_size<T>(&self, read: impl FnOnce(&LogSize) -> T) -> T {
+        read(&self.0.cache.lock().log_size)
     }
 
     /// How long ago the entry at `index` was appended, counted from this node's start at most. Zero if there is no such entry yet.
-    pub fn age(&self, index: u64) -> Duration {
+    pub fn entry_age(&self, index: u64) -> Duration {
         self.0.cache.lock().append_times.age(index, runtime::now())
     }
 
     /// The last purged entry. A snapshot covers it.
-    pub fn purged(&self) -> Option<LogId> {
+    pub fn last_purged(&self) -> Option<LogId> {
         self.0.cache.lock().purged
     }
 
     /// Adds a purge up to `last` to the batch that installs a snapshot, so that a crash cannot leave a gap between
     /// snapshot and log.
-    pub fn superseded(&self, last: &LogId, batch: &mut Batch) {
-        if self.purged().as_ref() < Some(last) {
-            forget(last, batch);
+    pub fn add_purge_for_snapshot(&self, last: &LogId, batch: &mut Batch) {
+        if self.last_purged().as_ref() < Some(last) {
+            add_purge_to_batch(last, batch);
         }
     }
 
@@ -196,12 +223,12 @@ impl Log {
     }
 
     /// True if the log contains a batch.
-    pub fn begun(&self) -> bool {
+    pub fn contains_batch(&self) -> bool {
         self.0.cache.lock().first_batch.is_some()
     }
 
     /// Refuses all appends from now on, unless the log already contains a batch. Returns true if appends are refused.
-    pub fn close(&self) -> bool {
+    pub fn close_unless_contains_batch(&self) -> bool {
         let mut cache = self.0.cache.lock();
         cache.closed |= cache.first_batch.is_none();
         cache.closed
@@ -211,34 +238,34 @@ impl Log {
         self.0.cache.lock().closed = false;
     }
 
-    pub fn closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.0.cache.lock().closed
     }
 
-    fn settle(&self, end: u64, edition: u64) {
-        self.0.cache.lock().settle(end, edition);
-        self.0.settled.notify_waiters();
-        self.0.unmarked.notify_one();
+    fn mark_durable(&self, end: u64, truncation_count: u64) {
+        self.0.cache.lock().mark_durable(end, truncation_count);
+        self.0.durable_notify.notify_waiters();
+        self.0.watermark_notify.notify_one();
     }
 
     async fn write(&self, batch: Batch) -> Result<(), io::Error> {
-        self.0.disk.write(batch).await.map_err(|failed| self.failed(failed))
+        self.0.disk.write(batch).await.map_err(|failed| self.halt_on_disk_error(failed))
     }
 
-    fn failed(&self, failed: DiskFailed) -> io::Error {
-        let told = io::Error::other(failed.to_string());
-        self.0.halt.halt(Fatal::Disk(failed));
-        told
+    fn halt_on_disk_error(&self, failed: DiskFailed) -> io::Error {
+        let error = io::Error::other(failed.to_string());
+        self.0.halt.halt(FatalError::Disk(failed));
+        error
     }
 
     /// Entries `from..to`: as many as fit `READ_BYTES_MAX`, but at least one if there is any. Old entries come from disk, newer ones from memory.
-    pub(super) fn read(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
+    pub(super) fn read_entries(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
         let cache = self.0.cache.lock();
         let in_memory = cache.entries.first_key_value().map_or(cache.durable_end, |(first, _)| *first);
         let mut bytes = 0;
         if from < in_memory {
             drop(cache);
-            return self.read_disk(from, to.min(in_memory));
+            return self.read_entries_from_disk(from, to.min(in_memory));
         }
         let fits = |(_, size): &&(Entry, usize)| {
             let first = bytes == 0;
@@ -248,12 +275,12 @@ impl Log {
         Ok(cache.entries.range(from..to).map(|(_, held)| held).take_while(fits).map(|(e, _)| e.clone()).collect())
     }
 
-    fn read_disk(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
+    fn read_entries_from_disk(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
         let mut entries = Vec::new();
         let (mut next, mut bytes) = (from, 0);
         while next < to && bytes <= READ_BYTES_MAX / 2 {
             let (start, end) = (next.to_be_bytes(), to.to_be_bytes());
-            let pairs = self.0.disk.scan(Space::Log, &start, Some(&end), 16).map_err(|f| self.failed(f))?;
+            let pairs = self.0.disk.scan(Space::Log, &start, Some(&end), 16).map_err(|f| self.halt_on_disk_error(f))?;
             if pairs.is_empty() {
                 break;
             }
@@ -270,15 +297,15 @@ impl Log {
     }
 }
 
-impl RaftLogReader<Types> for Log {
+impl RaftLogReader<Types> for RaftLog {
     async fn try_get_log_entries<R>(&mut self, range: R) -> Result<Vec<Entry>, io::Error>
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (mut next, end) = bounds(&range);
+        let (mut next, end) = to_half_open_range(&range);
         let mut entries = Vec::new();
         loop {
-            let more = self.read(next, end)?;
+            let more = self.read_entries(next, end)?;
             let Some(last) = more.last() else { return Ok(entries) };
             next = last.log_id.index + 1;
             entries.extend(more);
@@ -286,17 +313,17 @@ impl RaftLogReader<Types> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read(start, end)
+        self.read_entries(start, end)
     }
 
     async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = bounds(&range);
+        let (start, end) = to_half_open_range(&range);
         let log = self.clone();
         let parts = stream::unfold(start, move |next| {
-            let part = log.read(next, end);
+            let part = log.read_entries(next, end);
             let after = part.as_ref().ok().and_then(|p| p.last()).map_or(end, |last| last.log_id.index + 1);
             let over = next >= end || part.as_ref().is_ok_and(Vec::is_empty);
             async move { (!over).then_some((part, after)) }
@@ -315,15 +342,15 @@ impl RaftLogReader<Types> for Log {
     }
 }
 
-impl RaftLogStorage<Types> for Log {
-    type LogReader = Log;
+impl RaftLogStorage<Types> for RaftLog {
+    type LogReader = RaftLog;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
         let cache = self.0.cache.lock();
         Ok(LogState { last_purged_log_id: cache.purged, last_log_id: cache.last })
     }
 
-    async fn get_log_reader(&mut self) -> Log {
+    async fn get_log_reader(&mut self) -> RaftLog {
         self.clone()
     }
 
@@ -333,10 +360,10 @@ impl RaftLogStorage<Types> for Log {
             return Ok(());
         }
         let mut batch = Batch::default();
-        batch.put(Space::Raft, VOTE, encode(vote));
+        batch.put(Space::Raft, VOTE_KEY, encode(vote));
         self.write(batch).await?;
         self.0.cache.lock().vote = Some(*vote);
-        self.mark(Need::Now).await
+        self.write_watermark(WatermarkUrgency::Now).await
     }
 
     // `committed` is not saved: the state machine's position is durable before any reader sees what was applied.
@@ -348,7 +375,7 @@ impl RaftLogStorage<Types> for Log {
     {
         let mut batch = Batch::default();
         let mut end = 0;
-        let (stored, edition) = {
+        let (stored, truncation_count) = {
             let mut cache = self.0.cache.lock();
             if cache.closed {
                 return Err(io::Error::other("the founding is being abandoned"));
@@ -356,27 +383,27 @@ impl RaftLogStorage<Types> for Log {
             for entry in entries {
                 let bytes = encode(&entry);
                 end = entry.log_id.index + 1;
-                batch.put(Space::Log, key(entry.log_id.index), bytes.clone());
+                batch.put(Space::Log, entry_key(entry.log_id.index), bytes.clone());
                 cache.push(entry, bytes.len());
             }
             cache.append_times.push(end.saturating_sub(1), runtime::now());
-            (self.0.disk.write(batch), cache.edition)
+            (self.0.disk.write(batch), cache.truncation_count)
         };
         let log = self.clone();
         if mutation!(AckBeforeSync) {
             // Mutation: the batch is only queued, and not durable.
             callback.io_completed(Ok(()));
             runtime::spawn(async move {
-                if stored.await.map_err(|failed| log.failed(failed)).is_ok() {
-                    log.settle(end, edition);
+                if stored.await.map_err(|failed| log.halt_on_disk_error(failed)).is_ok() {
+                    log.mark_durable(end, truncation_count);
                 }
             });
             return Ok(());
         }
         runtime::spawn(async move {
-            let done = stored.await.map_err(|failed| log.failed(failed));
+            let done = stored.await.map_err(|failed| log.halt_on_disk_error(failed));
             if done.is_ok() {
-                log.settle(end, edition);
+                log.mark_durable(end, truncation_count);
             }
             callback.io_completed(done);
         });
@@ -386,74 +413,75 @@ impl RaftLogStorage<Types> for Log {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |l| l.index + 1);
         if from < self.0.applied_end.load(Ordering::Relaxed) && !mutation!(TruncationKeepsApplied) {
-            self.0.halt.halt(Fatal::TruncatedApplied { index: from });
+            self.0.halt.halt(FatalError::TruncatedApplied { index: from });
             return Err(io::Error::other("Raft wants to truncate what was applied"));
         }
-        let edition = {
+        let truncation_count = {
             let mut cache = self.0.cache.lock();
-            cache.cut_after(last);
-            cache.edition
+            cache.truncate_after(last);
+            cache.truncation_count
         };
         // The watermark comes before the truncation, because it must never claim more than the log contains.
-        self.mark(Need::Now).await?;
+        self.write_watermark(WatermarkUrgency::Now).await?;
         let mut batch = Batch::default();
-        batch.delete_range(Space::Log, key(from), key(u64::MAX));
+        batch.delete_range(Space::Log, entry_key(from), entry_key(u64::MAX));
         self.write(batch).await?;
         // All earlier writes are durable now too, because the disk keeps their order.
-        self.settle(from, edition);
+        self.mark_durable(from, truncation_count);
         Ok(())
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let end = upto.index + 1;
         let mut batch = Batch::default();
-        forget(&upto, &mut batch);
+        add_purge_to_batch(&upto, &mut batch);
         let written = {
             let mut cache = self.0.cache.lock();
-            cache.cut_to(end);
+            cache.purge_before(end);
             cache.purged = Some(upto);
             cache.last = cache.last.max(Some(upto));
             self.0.disk.write(batch)
         };
-        written.await.map_err(|failed| self.failed(failed))?;
-        self.covered(upto);
+        written.await.map_err(|failed| self.halt_on_disk_error(failed))?;
+        self.set_covered_by_snapshot(upto);
         Ok(())
     }
 }
 
 /// Removes all entries up to `upto` from the log, and records that.
-fn forget(upto: &LogId, batch: &mut Batch) {
-    batch.delete_range(Space::Log, key(0), key(upto.index + 1)).put(Space::Raft, PURGED, encode(upto));
+fn add_purge_to_batch(upto: &LogId, batch: &mut Batch) {
+    batch.delete_range(Space::Log, entry_key(0), entry_key(upto.index + 1)).put(Space::Raft, PURGED_KEY, encode(upto));
 }
 
 /// The content of the log. The start reads all of it, so that a damaged entry is found then, and not when a peer needs it.
-struct Found {
+struct LogScan {
     last: Option<LogId>,
     /// Index of the first batch.
     first_batch: Option<u64>,
     log_size: LogSize,
 }
 
-fn read_all(disk: &dyn Disk, purged: Option<LogId>) -> Result<Found, Fatal> {
-    let log_size = LogSize::begin(purged.map_or(0, |last| last.index + 1));
-    let mut found = Found { last: purged, first_batch: None, log_size };
-    let mut from = key(0);
+fn scan_whole_log(disk: &dyn Disk, purged: Option<LogId>) -> Result<LogScan, FatalError> {
+    let log_size = LogSize::starting_at(purged.map_or(0, |last| last.index + 1));
+    let mut scan = LogScan { last: purged, first_batch: None, log_size };
+    let mut from = entry_key(0);
     loop {
-        let pairs = disk.scan(Space::Log, &from, None, OPEN_PAIRS).map_err(Fatal::Disk)?;
-        let Some((last, _)) = pairs.last() else { return Ok(found) };
+        let pairs = disk.scan(Space::Log, &from, None, OPEN_PAIRS).map_err(FatalError::Disk)?;
+        let Some((last, _)) = pairs.last() else { return Ok(scan) };
         from = Bytes::from([last, &[0][..]].concat());
-        pairs.into_iter().try_for_each(|(at, stored)| found.add(&at, stored))?;
+        pairs.into_iter().try_for_each(|(at, stored)| scan.add_entry(&at, stored))?;
     }
 }
 
-impl Found {
+impl LogScan {
     /// Adds the next entry, which must follow the previous one.
-    fn add(&mut self, at: &[u8], stored: Bytes) -> Result<(), Fatal> {
+    fn add_entry(&mut self, at: &[u8], stored: Bytes) -> Result<(), FatalError> {
         let bytes = stored.len();
-        let entry: Entry = decode(stored).map_err(damaged)?;
+        let entry: Entry = decode(stored).map_err(damaged_log_error)?;
         let (id, expected) = (entry.log_id, self.last.map_or(0, |l| l.index + 1));
-        if at != &key(id.index)[..] || id.index != expected || Some(id.leader_id) < self.last.map(|l| l.leader_id) {
-            return Err(Fatal::Damaged("the order of Raft's log"));
+        if at != &entry_key(id.index)[..] || id.index != expected || Some(id.leader_id) < self.last.map(|l| l.leader_id)
+        {
+            return Err(FatalError::Damaged("the order of Raft's log"));
         }
         if matches!(entry.payload, EntryPayload::Normal(_)) {
             self.first_batch.get_or_insert(id.index);
@@ -464,15 +492,15 @@ impl Found {
     }
 }
 
-fn key(index: u64) -> Bytes {
+fn entry_key(index: u64) -> Bytes {
     Bytes::copy_from_slice(&index.to_be_bytes())
 }
 
-fn damaged(_: Unreadable) -> Fatal {
-    Fatal::Damaged("Raft's log or vote")
+fn damaged_log_error(_: InvalidMessage) -> FatalError {
+    FatalError::Damaged("Raft's log or vote")
 }
 
-fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn to_half_open_range(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(i) => *i,
         Bound::Excluded(i) => i + 1,

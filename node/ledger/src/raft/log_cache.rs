@@ -22,7 +22,7 @@ pub(super) struct LogCache {
     /// The last entry whose effects are durable. A committed entry may be applied before this node's own log has stored it.
     pub applied: Option<LogId>,
     /// Increased by every truncation: an append from before it says nothing about the entries that have replaced its own.
-    pub edition: u64,
+    pub truncation_count: u64,
     pub last: Option<LogId>,
     pub purged: Option<LogId>,
     pub vote: Option<Vote>,
@@ -51,8 +51,8 @@ impl LogCache {
     }
 
     /// Counts everything before `end` as durable, and drops the oldest durable entries from memory.
-    pub fn settle(&mut self, end: u64, edition: u64) {
-        if edition != self.edition {
+    pub fn mark_durable(&mut self, end: u64, truncation_count: u64) {
+        if truncation_count != self.truncation_count {
             return;
         }
         if end > self.durable_end {
@@ -67,12 +67,12 @@ impl LogCache {
     }
 
     /// Removes everything after `last`.
-    pub fn cut_after(&mut self, last: Option<LogId>) {
+    pub fn truncate_after(&mut self, last: Option<LogId>) {
         let index = last.map_or(0, |l| l.index + 1);
         self.last = last.or(self.purged);
-        self.edition += 1;
-        self.log_size.cut_from(index);
-        self.append_times.cut_from(index);
+        self.truncation_count += 1;
+        self.log_size.truncate_from(index);
+        self.append_times.truncate_from(index);
         if self.durable_end > index {
             self.durable = self.last;
         }
@@ -83,24 +83,24 @@ impl LogCache {
     }
 
     /// Records that a durable snapshot covers everything up to `upto`.
-    pub fn cover(&mut self, upto: LogId) {
+    pub fn set_covered_by_snapshot(&mut self, upto: LogId) {
         self.durable_end = self.durable_end.max(upto.index + 1);
         self.durable = self.durable.max(Some(upto));
     }
 
     /// Records that the state machine has applied everything up to `last`, durably.
-    pub fn apply(&mut self, last: LogId) {
+    pub fn set_applied(&mut self, last: LogId) {
         self.applied = self.applied.max(Some(last));
     }
 
     /// The last entry that this node holds, in its log or as an effect in its state.
-    pub fn held(&self) -> Option<LogId> {
+    pub fn last_held(&self) -> Option<LogId> {
         self.durable.max(self.applied)
     }
 
     /// Removes everything before `end`.
-    pub fn cut_to(&mut self, end: u64) {
-        self.log_size.cut_to(end);
+    pub fn purge_before(&mut self, end: u64) {
+        self.log_size.purge_before(end);
         let kept = self.entries.split_off(&end);
         self.bytes = kept.values().map(|(_, size)| size).sum();
         self.entries = kept;
@@ -112,34 +112,34 @@ mod tests {
     use super::super::LeaderId;
     use super::*;
 
-    fn id(index: u64) -> LogId {
+    fn log_id(index: u64) -> LogId {
         openraft::LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index }
     }
 
     #[test]
-    fn what_is_kept_pins_nothing_else() {
+    fn cached_entry_does_not_keep_the_receive_buffer_alive() {
         let (mut cache, read) = (LogCache::default(), Bytes::from(vec![7; 1 << 20]));
-        cache.push(Entry { log_id: id(1), payload: EntryPayload::Normal(Proposal(read.slice(..8))) }, 8);
+        cache.push(Entry { log_id: log_id(1), payload: EntryPayload::Normal(Proposal(read.slice(..8))) }, 8);
         assert!(read.is_unique(), "the receive buffer can be freed");
         let kept = &cache.entries[&1].0.payload;
         assert!(matches!(kept, EntryPayload::Normal(Proposal(batch)) if batch[..] == [7; 8]), "{kept:?}");
     }
 
     #[test]
-    fn what_is_applied_before_the_log_has_it_is_held_and_does_not_count_as_logged() {
+    fn entry_applied_before_it_is_logged_counts_as_held_but_not_durable() {
         let mut cache = LogCache::default();
-        (1..=3).for_each(|index| cache.push(Entry { log_id: id(index), payload: EntryPayload::Blank }, 1));
-        cache.settle(2, 0);
-        cache.apply(id(3));
-        assert_eq!((cache.durable, cache.held()), (Some(id(1)), Some(id(3))));
-        cache.settle(4, 0);
-        assert_eq!((cache.durable, cache.held()), (Some(id(3)), Some(id(3))));
-        cache.cut_after(Some(id(3)));
-        cache.push(Entry { log_id: id(4), payload: EntryPayload::Blank }, 1);
-        assert_eq!(cache.held(), Some(id(3)), "the append is not durable yet");
-        cache.settle(5, 0);
-        assert_eq!(cache.held(), Some(id(3)), "an append from before the truncation does not count");
-        cache.settle(5, 1);
-        assert_eq!(cache.held(), Some(id(4)));
+        (1..=3).for_each(|index| cache.push(Entry { log_id: log_id(index), payload: EntryPayload::Blank }, 1));
+        cache.mark_durable(2, 0);
+        cache.set_applied(log_id(3));
+        assert_eq!((cache.durable, cache.last_held()), (Some(log_id(1)), Some(log_id(3))));
+        cache.mark_durable(4, 0);
+        assert_eq!((cache.durable, cache.last_held()), (Some(log_id(3)), Some(log_id(3))));
+        cache.truncate_after(Some(log_id(3)));
+        cache.push(Entry { log_id: log_id(4), payload: EntryPayload::Blank }, 1);
+        assert_eq!(cache.last_held(), Some(log_id(3)), "the append is not durable yet");
+        cache.mark_durable(5, 0);
+        assert_eq!(cache.last_held(), Some(log_id(3)), "an append from before the truncation does not count");
+        cache.mark_durable(5, 1);
+        assert_eq!(cache.last_held(), Some(log_id(4)));
     }
 }

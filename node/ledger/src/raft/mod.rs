@@ -16,7 +16,7 @@ pub(crate) mod wire;
 
 use bytes::Bytes;
 use claviger_core::name::NodeId;
-use claviger_core::watermark::{Ballot, Position};
+use claviger_core::watermark::{Ballot, WatermarkPosition};
 use futures_util::future::{Either, select};
 use openraft::type_config::alias;
 use openraft_rt::WatchReceiver;
@@ -30,7 +30,7 @@ openraft::declare_raft_types!(
         R = (),
         NodeId = u64,
         Node = openraft::EmptyNode,
-        AsyncRuntime = runtime::Runtime,
+        AsyncRuntime = runtime::RaftRuntime,
 );
 
 /// A signed batch in its canonical form. Raft does not decode it.
@@ -49,7 +49,7 @@ impl fmt::Display for Proposal {
     }
 }
 
-pub(crate) type Raft = openraft::Raft<Types, store::Store>;
+pub(crate) type Raft = openraft::Raft<Types, store::StateMachineStore>;
 pub(crate) type Watch = runtime::FairWatch;
 pub(crate) type Entry = alias::EntryOf<Types>;
 pub(crate) type LogId = alias::LogIdOf<Types>;
@@ -58,27 +58,31 @@ pub(crate) type LeaderId = alias::LeaderIdOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, openraft::EmptyNode>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
-pub(crate) type Snapshot = alias::SnapshotOf<Types, snapshot::Image>;
+pub(crate) type Snapshot = alias::SnapshotOf<Types, snapshot::SnapshotContent>;
 
 /// Converts between openraft's types and those of the stored formats, like the following functions.
-pub(crate) fn ballot(vote: &Vote) -> Ballot {
-    ballot_of(&vote.leader_id)
+pub(crate) fn vote_to_ballot(vote: &Vote) -> Ballot {
+    leader_id_to_ballot(&vote.leader_id)
 }
 
-pub(crate) fn ballot_of(id: &LeaderId) -> Ballot {
+pub(crate) fn leader_id_to_ballot(id: &LeaderId) -> Ballot {
     Ballot { term: id.term, node: NodeId(id.node_id) }
 }
 
-pub(crate) fn leader_of(ballot: Ballot) -> LeaderId {
+pub(crate) fn ballot_to_leader_id(ballot: Ballot) -> LeaderId {
     LeaderId { term: ballot.term, node_id: ballot.node.0 }
 }
 
-pub(crate) fn position(id: &LogId) -> Position {
-    Position { leader: ballot_of(&id.leader_id), index: id.index }
+pub(crate) fn log_id_to_position(id: &LogId) -> WatermarkPosition {
+    WatermarkPosition { leader: leader_id_to_ballot(&id.leader_id), index: id.index }
 }
 
 /// Runs a call to `leader`, and gives it up as soon as another leader is known. A leader that is cut off or paused never answers.
-pub(crate) async fn unless_replaced<T>(raft: &Raft, leader: NodeId, call: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn run_unless_leader_changes<T>(
+    raft: &Raft,
+    leader: NodeId,
+    call: impl Future<Output = T>,
+) -> Option<T> {
     let mut metrics = raft.server_metrics();
     let replaced = metrics.wait_until(move |now| now.current_leader.is_some_and(|current| current != leader.0));
     match select(pin!(call), pin!(replaced)).await {

@@ -1,19 +1,19 @@
 //! Raft's calls to other nodes, as frames. Every call has a deadline.
 
 use super::common_prefix::CommonPrefix;
-use super::log::{Log, entry_bytes};
-use super::snapshot::Image;
-use super::snapshot_sender::{Cutter, SnapshotSender};
+use super::log::{RaftLog, entry_bytes};
+use super::snapshot::SnapshotContent;
+use super::snapshot_sender::{SnapshotChunker, SnapshotSender};
 use super::store::SharedState;
-use super::wire::{Unreadable, Wire, need};
-use super::{LogId, Snapshot, Types, Vote, ballot, position};
+use super::wire::{InvalidMessage, WireFormat, decode_required};
+use super::{LogId, Snapshot, Types, Vote, log_id_to_position, vote_to_ballot};
 use crate::peers::Peers;
-use crate::rollback_check::Memory;
+use crate::rollback_check::DiskFactsStore;
 use bytes::Bytes;
 use claviger_core::codec::Canonical;
 use claviger_core::name::{Digest, NodeId};
 use claviger_core::snapshot::CHUNKS_MAX;
-use claviger_env::network::CallFailed;
+use claviger_env::network::PeerCallFailed;
 use claviger_proto::peer::v1 as pb;
 use claviger_proto::peer::v1::{raft_reply, raft_request};
 use futures_util::future::{Either, select};
@@ -44,109 +44,121 @@ const UNREADABLE: &str = "the peer's answer cannot be read";
 
 /// Creates Raft's clients for other nodes. Heartbeats and snapshots have clients of their own, so that none of them
 /// waits for the calls of another.
-pub(crate) struct Links {
+pub(crate) struct RaftClientFactory {
     pub peers: Arc<Peers>,
-    pub log: Log,
+    pub log: RaftLog,
     pub shared_state: Arc<SharedState>,
     /// Records what other nodes acknowledge.
-    pub memory: Arc<Memory>,
+    pub memory: Arc<DiskFactsStore>,
 }
 
-impl RaftNetworkFactory<Types> for Links {
-    type Network = Link;
+impl RaftNetworkFactory<Types> for RaftClientFactory {
+    type Network = RaftClient;
 
-    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Link {
-        Link { prefix: CommonPrefix::expect_applied(&self.log), ..self.link(target) }
+    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> RaftClient {
+        RaftClient { prefix: CommonPrefix::from_last_applied(&self.log), ..self.client_for(target) }
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, _: &EmptyNode) -> Link {
-        self.link(target)
+    async fn new_heartbeat_client(&mut self, target: u64, _: &EmptyNode) -> RaftClient {
+        self.client_for(target)
     }
 }
 
-impl Links {
-    fn link(&self, target: u64) -> Link {
+impl RaftClientFactory {
+    fn client_for(&self, target: u64) -> RaftClient {
         let (peers, shared_state, memory) = (self.peers.clone(), self.shared_state.clone(), self.memory.clone());
-        Link { peers, shared_state, memory, target: NodeId(target), misfit: None, prefix: None }
+        RaftClient { peers, shared_state, memory, target: NodeId(target), mismatched_snapshot: None, prefix: None }
     }
 }
 
-pub(crate) struct Link {
+pub(crate) struct RaftClient {
     peers: Arc<Peers>,
     shared_state: Arc<SharedState>,
-    memory: Arc<Memory>,
+    memory: Arc<DiskFactsStore>,
     target: NodeId,
     /// A snapshot of which the other node has a part that does not match. The transfer begins again from the start.
-    misfit: Option<Digest>,
+    mismatched_snapshot: Option<Digest>,
     /// `None` for heartbeats, and if no common prefix was found.
     prefix: Option<CommonPrefix>,
 }
 
-type Failed = RPCError<Types>;
+type RaftRpcError = RPCError<Types>;
 
-impl Link {
+impl RaftClient {
     async fn call(
         &self,
         action: RPCTypes,
         body: raft_request::Body,
         deadline: Duration,
-    ) -> Result<raft_reply::Body, Failed> {
-        self.ask(body, deadline).await.map_err(|failed| self.failed(action, deadline, failed))
+    ) -> Result<raft_reply::Body, RaftRpcError> {
+        self.send_request(body, deadline).await.map_err(|failed| self.to_rpc_error(action, deadline, failed))
     }
 
-    async fn ask(&self, body: raft_request::Body, deadline: Duration) -> Result<raft_reply::Body, CallFailed> {
+    async fn send_request(
+        &self,
+        body: raft_request::Body,
+        deadline: Duration,
+    ) -> Result<raft_reply::Body, PeerCallFailed> {
         let request = pb::RaftRequest { envelope: None, body: Some(body) };
         let reply: pb::RaftReply = self.peers.call(self.target, request, deadline).await?;
-        reply.body.ok_or_else(|| CallFailed::Refused(UNREADABLE.to_owned()))
+        reply.body.ok_or_else(|| PeerCallFailed::Refused(UNREADABLE.to_owned()))
     }
 
-    fn failed(&self, action: RPCTypes, timeout: Duration, failed: CallFailed) -> Failed {
+    fn to_rpc_error(&self, action: RPCTypes, timeout: Duration, failed: PeerCallFailed) -> RaftRpcError {
         match failed {
-            CallFailed::Late => {
+            PeerCallFailed::TimedOut => {
                 let (id, target) = (self.peers.node().0, self.target.0);
                 RPCError::Timeout(Timeout { action, id, target, timeout })
             }
-            CallFailed::Unreachable | CallFailed::Refused(_) => RPCError::Unreachable(Unreachable::new(&failed)),
+            PeerCallFailed::Unreachable | PeerCallFailed::Refused(_) => {
+                RPCError::Unreachable(Unreachable::new(&failed))
+            }
         }
     }
 
     /// With a conflict, also returns the last entry that the other node has applied.
-    async fn append(
+    async fn send_append(
         &self,
         request: AppendEntriesRequest<Types>,
-    ) -> Result<(AppendEntriesResponse<Types>, Option<LogId>), Failed> {
+    ) -> Result<(AppendEntriesResponse<Types>, Option<LogId>), RaftRpcError> {
         let (vote, previous) = (request.vote, request.prev_log_id);
         let end = last_entry(&request);
-        self.shared_state.told.note(request.leader_commit);
+        self.shared_state.announced_commit.record(request.leader_commit);
         // openraft's own limit is shorter than a heartbeat interval. It is meant only for heartbeats, where openraft enforces it itself.
         let deadline = append_deadline(request.entries.iter().map(entry_bytes).sum());
         let body = raft_request::Body::Append(request.to_wire());
         let (answer, applied) = match self.call(RPCTypes::AppendEntries, body, deadline).await? {
-            raft_reply::Body::Append(reply) => (read(Some(reply))?, read(reply.applied).ok()),
-            _ => return Err(unreadable()),
+            raft_reply::Body::Append(reply) => {
+                (decode_reply_field(Some(reply))?, decode_reply_field(reply.applied).ok())
+            }
+            _ => return Err(unreadable_reply_error()),
         };
         match &answer {
-            AppendEntriesResponse::Success => self.acknowledges(&vote, end.as_ref()),
-            AppendEntriesResponse::PartialSuccess(matched) => self.acknowledges(&vote, matched.as_ref()),
-            AppendEntriesResponse::Conflict if self.has_lost(&vote, previous.as_ref()) => return Err(rolled_back()),
+            AppendEntriesResponse::Success => self.record_acknowledgement(&vote, end.as_ref()),
+            AppendEntriesResponse::PartialSuccess(matched) => self.record_acknowledgement(&vote, matched.as_ref()),
+            AppendEntriesResponse::Conflict if self.has_lost_acknowledged_entries(&vote, previous.as_ref()) => {
+                return Err(peer_rolled_back_error());
+            }
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
         }
         Ok((answer, applied))
     }
 
     /// Records that the peer follows this leader and holds the log up to `upto`.
-    fn acknowledges(&self, vote: &Vote, upto: Option<&LogId>) {
+    fn record_acknowledgement(&self, vote: &Vote, upto: Option<&LogId>) {
         match upto {
-            Some(upto) => self.memory.acknowledged(self.target, ballot(vote), position(upto)),
-            None => self.memory.voted(self.target, ballot(vote)),
+            Some(upto) => {
+                self.memory.record_acknowledgement(self.target, vote_to_ballot(vote), log_id_to_position(upto))
+            }
+            None => self.memory.record_vote(self.target, vote_to_ballot(vote)),
         }
     }
 
     /// True if the peer lacks entries that it has acknowledged to this leader. Raft must not learn of that: it would never bring that node up to
     /// date, or would stop. The node itself halts when the rollback check tells it what it held.
-    fn has_lost(&self, vote: &Vote, missing: Option<&LogId>) -> bool {
-        let acknowledged = self.memory.of(self.target).acknowledged;
-        let held = acknowledged.filter(|(to, _)| *to == ballot(vote)).map(|(_, held)| held.index);
+    fn has_lost_acknowledged_entries(&self, vote: &Vote, missing: Option<&LogId>) -> bool {
+        let acknowledged = self.memory.facts_about(self.target).acknowledged;
+        let held = acknowledged.filter(|(to, _)| *to == vote_to_ballot(vote)).map(|(_, held)| held.index);
         let lost = missing.is_some_and(|missing| held >= Some(missing.index));
         if lost {
             tracing::error!(node = self.target.0, "a node has lost log entries that it had acknowledged");
@@ -155,36 +167,36 @@ impl Link {
     }
 
     /// Sends what the other node lacks of a snapshot, and waits until it has installed the snapshot.
-    async fn send_snapshot(&mut self, vote: Vote, snapshot: Snapshot) -> Result<SnapshotResponse<Types>, Failed> {
-        let Image::Own(snapshot_sender) = snapshot.snapshot else { return Err(unreadable()) };
-        *self.shared_state.sending.lock() = Some(snapshot_sender.clone());
-        let image = snapshot_sender.header().image();
-        let offer = self.offer(vote, &snapshot_sender, self.misfit == Some(image)).await?;
-        let theirs: Vote = read(offer.vote)?;
+    async fn send_snapshot(&mut self, vote: Vote, snapshot: Snapshot) -> Result<SnapshotResponse<Types>, RaftRpcError> {
+        let SnapshotContent::Own(snapshot_sender) = snapshot.snapshot else { return Err(unreadable_reply_error()) };
+        *self.shared_state.outgoing_snapshot.lock() = Some(snapshot_sender.clone());
+        let image = snapshot_sender.header().snapshot_id();
+        let offer = self.send_snapshot_offer(vote, &snapshot_sender, self.mismatched_snapshot == Some(image)).await?;
+        let theirs: Vote = decode_reply_field(offer.vote)?;
         if theirs > vote {
             return Ok(SnapshotResponse::new(theirs));
         }
         if offer.held {
-            self.sent(&snapshot_sender);
+            self.release_sent_snapshot(&snapshot_sender);
             return Ok(SnapshotResponse::new(theirs));
         }
-        let cutter = resume(&snapshot_sender, &offer).await?;
-        self.misfit = cutter.is_none().then_some(image);
-        let theirs = self.send_parts(vote, &snapshot_sender, cutter.ok_or_else(unreadable)?).await?;
-        self.sent(&snapshot_sender);
+        let chunker = resume_transfer(&snapshot_sender, &offer).await?;
+        self.mismatched_snapshot = chunker.is_none().then_some(image);
+        let theirs = self.send_parts(vote, &snapshot_sender, chunker.ok_or_else(unreadable_reply_error)?).await?;
+        self.release_sent_snapshot(&snapshot_sender);
         Ok(SnapshotResponse::new(theirs))
     }
 
-    async fn offer(
+    async fn send_snapshot_offer(
         &self,
         vote: Vote,
         snapshot_sender: &SnapshotSender,
-        anew: bool,
-    ) -> Result<pb::SnapshotReply, Failed> {
+        restart: bool,
+    ) -> Result<pb::SnapshotReply, RaftRpcError> {
         let header = Bytes::from(snapshot_sender.header().to_bytes());
-        let offer = pb::SnapshotOffer { vote: Some(vote.to_wire()), header, anew };
+        let offer = pb::SnapshotOffer { vote: Some(vote.to_wire()), header, anew: restart };
         let answer = self.snapshot_call(raft_request::Body::Offer(offer), CHUNK_CALL_MS).await;
-        answer.map_err(|failed| self.not_sent(CHUNK_CALL_MS, failed))
+        answer.map_err(|failed| self.snapshot_rpc_error(CHUNK_CALL_MS, failed))
     }
 
     /// Sends the chunks and the end, one after another. Each is durable on the other node before the next one is cut.
@@ -192,11 +204,11 @@ impl Link {
         &self,
         vote: Vote,
         snapshot_sender: &SnapshotSender,
-        mut cutter: Cutter,
-    ) -> Result<Vote, Failed> {
-        let (mut theirs, image) = (vote, snapshot_sender.header().image());
-        while let Some((part, digest)) = cutter.part().map_err(|failed| unreachable(&failed))? {
-            let limit = if cutter.is_over() { SNAPSHOT_CALL_MS } else { CHUNK_CALL_MS };
+        mut chunker: SnapshotChunker,
+    ) -> Result<Vote, RaftRpcError> {
+        let (mut theirs, image) = (vote, snapshot_sender.header().snapshot_id());
+        while let Some((part, digest)) = chunker.next_part().map_err(|failed| to_unreachable_error(&failed))? {
+            let limit = if chunker.is_finished() { SNAPSHOT_CALL_MS } else { CHUNK_CALL_MS };
             let part = pb::SnapshotPart {
                 vote: Some(vote.to_wire()),
                 image: Bytes::copy_from_slice(&image.0),
@@ -204,10 +216,10 @@ impl Link {
                 digest: Bytes::copy_from_slice(&digest.0),
             };
             let answer = self.snapshot_call(raft_request::Body::Snapshot(part), limit).await;
-            if matches!(answer, Err(CallFailed::Refused(_))) {
-                self.look_back(snapshot_sender);
+            if matches!(answer, Err(PeerCallFailed::Refused(_))) {
+                self.verify_own_snapshot_or_halt(snapshot_sender);
             }
-            theirs = read(answer.map_err(|failed| self.not_sent(limit, failed))?.vote)?;
+            theirs = decode_reply_field(answer.map_err(|failed| self.snapshot_rpc_error(limit, failed))?.vote)?;
             if theirs > vote {
                 break;
             }
@@ -217,52 +229,61 @@ impl Link {
 
     /// The other node may have refused a part because this node's own state is damaged. This node then checks that, and halts if so. If it
     /// continued to lead, others would refuse its snapshots for ever.
-    fn look_back(&self, snapshot_sender: &SnapshotSender) {
-        if let Err(failed) = snapshot_sender.look_back(self.peers.lineage()) {
+    fn verify_own_snapshot_or_halt(&self, snapshot_sender: &SnapshotSender) {
+        if let Err(failed) = snapshot_sender.verify_view_once(self.peers.lineage()) {
             self.shared_state.halt.halt(failed.into());
         }
     }
 
-    async fn snapshot_call(&self, body: raft_request::Body, limit_ms: u64) -> Result<pb::SnapshotReply, CallFailed> {
-        match self.ask(body, Duration::from_millis(limit_ms)).await? {
+    async fn snapshot_call(
+        &self,
+        body: raft_request::Body,
+        limit_ms: u64,
+    ) -> Result<pb::SnapshotReply, PeerCallFailed> {
+        match self.send_request(body, Duration::from_millis(limit_ms)).await? {
             raft_reply::Body::Snapshot(reply) => Ok(reply),
-            _ => Err(CallFailed::Refused(UNREADABLE.to_owned())),
+            _ => Err(PeerCallFailed::Refused(UNREADABLE.to_owned())),
         }
     }
 
-    fn not_sent(&self, limit_ms: u64, failed: CallFailed) -> Failed {
-        self.failed(RPCTypes::InstallSnapshot, Duration::from_millis(limit_ms), failed)
+    fn snapshot_rpc_error(&self, limit_ms: u64, failed: PeerCallFailed) -> RaftRpcError {
+        self.to_rpc_error(RPCTypes::InstallSnapshot, Duration::from_millis(limit_ms), failed)
     }
 
     /// Drops a snapshot that was sent, unless it is also being sent to another node. So the next node that needs one gets a newer one.
-    fn sent(&self, snapshot_sender: &Arc<SnapshotSender>) {
+    fn release_sent_snapshot(&self, snapshot_sender: &Arc<SnapshotSender>) {
         let alone =
             |sending: &Arc<SnapshotSender>| Arc::ptr_eq(sending, snapshot_sender) && Arc::strong_count(sending) == 2;
-        self.shared_state.sending.lock().take_if(|sending| alone(sending));
+        self.shared_state.outgoing_snapshot.lock().take_if(|sending| alone(sending));
     }
 }
 
 /// Continues after the chunks that the other node already has. `None` if they do not match this snapshot.
-async fn resume(snapshot_sender: &Arc<SnapshotSender>, offer: &pb::SnapshotReply) -> Result<Option<Cutter>, Failed> {
-    let digest = offer.digest[..].try_into().map(Digest).map_err(|_| unreadable())?;
+async fn resume_transfer(
+    snapshot_sender: &Arc<SnapshotSender>,
+    offer: &pb::SnapshotReply,
+) -> Result<Option<SnapshotChunker>, RaftRpcError> {
+    let digest = offer.digest[..].try_into().map(Digest).map_err(|_| unreadable_reply_error())?;
     if offer.next > CHUNKS_MAX {
-        return Err(unreadable());
+        return Err(unreadable_reply_error());
     }
-    snapshot_sender.resume(offer.next, &digest).await.map_err(|failed| unreachable(&failed))
+    snapshot_sender.resume_chunker(offer.next, &digest).await.map_err(|failed| to_unreachable_error(&failed))
 }
 
-impl RaftNetworkV2<Types> for Link {
-    type SnapshotData = Image;
+impl RaftNetworkV2<Types> for RaftClient {
+    type SnapshotData = SnapshotContent;
 
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, Failed> {
+    ) -> Result<AppendEntriesResponse<Types>, RaftRpcError> {
         for _ in 0..PREFIXES_TRIED_MAX {
-            let Some(later) = self.prefix.as_ref().and_then(|prefix| prefix.skip(&request)) else { break };
+            let Some(later) = self.prefix.as_ref().and_then(|prefix| prefix.request_after_prefix(&request)) else {
+                break;
+            };
             let last = last_entry(&later);
-            let (answer, applied) = self.append(later).await?;
+            let (answer, applied) = self.send_append(later).await?;
             let prefix = self.prefix.take();
             match answer {
                 AppendEntriesResponse::Success => {
@@ -275,19 +296,23 @@ impl RaftNetworkV2<Types> for Link {
                 }
             }
         }
-        Ok(self.append(request).await?.0)
+        Ok(self.send_append(request).await?.0)
     }
 
-    async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, Failed> {
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RaftRpcError> {
         let vote = request.vote;
         let body = raft_request::Body::Vote(request.to_wire());
         // As long as openraft waits, because a voter syncs its disk twice before it answers.
         let answer: VoteResponse<Types> = match self.call(RPCTypes::Vote, body, option.hard_ttl()).await? {
-            raft_reply::Body::Vote(reply) => read(Some(reply))?,
-            _ => return Err(unreadable()),
+            raft_reply::Body::Vote(reply) => decode_reply_field(Some(reply))?,
+            _ => return Err(unreadable_reply_error()),
         };
         if answer.vote_granted && answer.vote == vote {
-            self.memory.voted(self.target, ballot(&vote));
+            self.memory.record_vote(self.target, vote_to_ballot(&vote));
         }
         Ok(answer)
     }
@@ -296,11 +321,11 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         request: VoteRequest<Types>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, Failed> {
+    ) -> Result<VoteResponse<Types>, RaftRpcError> {
         let body = raft_request::Body::PreVote(request.to_wire());
         match self.call(RPCTypes::Vote, body, option.soft_ttl()).await? {
-            raft_reply::Body::Vote(reply) => read(Some(reply)),
-            _ => Err(unreadable()),
+            raft_reply::Body::Vote(reply) => decode_reply_field(Some(reply)),
+            _ => Err(unreadable_reply_error()),
         }
     }
 
@@ -322,7 +347,7 @@ impl RaftNetworkV2<Types> for Link {
         match sent {
             Ok(response) => {
                 if response.vote == vote {
-                    self.acknowledges(&vote, last.as_ref());
+                    self.record_acknowledgement(&vote, last.as_ref());
                 }
                 Ok(response)
             }
@@ -337,13 +362,13 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<Types>, Failed> {
+    ) -> Result<TransferLeaderResponse<Types>, RaftRpcError> {
         let expected = request.last_log_id().copied();
         let body = raft_request::Body::Transfer(request.to_wire());
         match self.call(RPCTypes::TransferLeader, body, option.soft_ttl()).await? {
             raft_reply::Body::Transfer(reply) if reply.accepted => Ok(Ok(())),
             raft_reply::Body::Transfer(_) => Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual: None })),
-            _ => Err(unreadable()),
+            _ => Err(unreadable_reply_error()),
         }
     }
 }
@@ -358,18 +383,18 @@ fn append_deadline(bytes: usize) -> Duration {
     Duration::from_millis(APPEND_CALL_MS + bytes as u64 / LINK_BYTES_PER_MS_MIN)
 }
 
-fn read<T: Wire>(field: Option<T::Message>) -> Result<T, Failed> {
-    need(field).map_err(|Unreadable| unreadable())
+fn decode_reply_field<T: WireFormat>(field: Option<T::Message>) -> Result<T, RaftRpcError> {
+    decode_required(field).map_err(|InvalidMessage| unreadable_reply_error())
 }
 
-fn unreachable<E: std::error::Error + 'static>(failed: &E) -> Failed {
+fn to_unreachable_error<E: std::error::Error + 'static>(failed: &E) -> RaftRpcError {
     RPCError::Unreachable(Unreachable::new(failed))
 }
 
-fn rolled_back() -> Failed {
+fn peer_rolled_back_error() -> RaftRpcError {
     RPCError::Unreachable(Unreachable::new(&AnyError::error("the peer has lost log entries that it had acknowledged")))
 }
 
-fn unreadable() -> Failed {
+fn unreadable_reply_error() -> RaftRpcError {
     RPCError::Unreachable(Unreachable::new(&AnyError::error(UNREADABLE)))
 }

@@ -3,20 +3,20 @@
 //! (`recovery.rs`): then it is read back and verified again.
 
 use super::LogId;
-use super::snapshot::space_of;
-use super::snapshot_receiver::{SnapshotStaging, Staged, prove, staged};
-use super::store::{Position, SharedState};
-use crate::machine::is_of_state;
+use super::snapshot::table_to_space;
+use super::snapshot_receiver::{SnapshotStaging, StagedSnapshot, load_staged_snapshot, verify_staged_snapshot};
+use super::store::{SharedState, StoredLogPosition};
+use crate::machine::is_replicated_state_key;
 use crate::state_copy::StateCopy;
-use crate::{Fatal, StartFailed};
+use crate::{FatalError, StartFailed};
 use claviger_core::audit::SignedHead;
 use claviger_core::cluster_config::SignedConfig;
 use claviger_core::config_chain::ConfigChain;
 use claviger_core::custody::key_slot::KeySlot;
-use claviger_core::custody::recovery_grant::SignedRecoveryGrant;
+use claviger_core::custody::mandate::SignedMandate;
 use claviger_core::member_list::Custodians;
 use claviger_core::name::Digest;
-use claviger_core::snapshot::file::{FileBroken, FileReader, Inspected};
+use claviger_core::snapshot::file::{SnapshotFileError, SnapshotFileReader, VerifiedSnapshotFile};
 use claviger_core::snapshot::{SnapshotChunk, SnapshotHeader};
 use claviger_env::disk::{Batch, Disk, DiskFailed, Space};
 use std::fmt;
@@ -25,11 +25,11 @@ use tokio::sync::OwnedMutexGuard;
 
 /// A restored snapshot that waits for a mandate.
 #[derive(Clone)]
-pub struct Restored {
+pub struct RestoredSnapshot {
     pub header: SnapshotHeader,
     pub chain: ConfigChain,
     /// All configs of that chain.
-    pub links: Vec<SignedConfig>,
+    pub configs: Vec<SignedConfig>,
     /// The custodians who can sign the mandate.
     pub custodians: Custodians,
     /// The key slots that hold its root key.
@@ -43,7 +43,7 @@ pub enum RestoreFailed {
     /// The node belongs to a cluster, or is already receiving a snapshot.
     NotEmpty,
     /// The file is not valid.
-    Broken(FileBroken),
+    Broken(SnapshotFileError),
     /// This node is configured for another cluster or region.
     OtherCluster,
     /// That cluster has no custodians who could sign a mandate: a file opens its root key.
@@ -65,36 +65,37 @@ impl fmt::Display for RestoreFailed {
 
 impl std::error::Error for RestoreFailed {}
 
-impl From<FileBroken> for RestoreFailed {
-    fn from(why: FileBroken) -> Self {
+impl From<SnapshotFileError> for RestoreFailed {
+    fn from(why: SnapshotFileError) -> Self {
         RestoreFailed::Broken(why)
     }
 }
 
 /// A restore in progress.
-pub struct Restoring {
+pub struct SnapshotRestore {
     disk: Arc<dyn Disk>,
     shared_state: Arc<SharedState>,
     /// Held so that nothing else is written to that copy of the state.
     staging: OwnedMutexGuard<SnapshotStaging>,
-    bank: StateCopy,
-    reader: FileReader,
+    state_copy: StateCopy,
+    reader: SnapshotFileReader,
 }
 
-impl Restoring {
+impl SnapshotRestore {
     /// Clears the copy of the state that is not in use.
     pub(crate) async fn begin(
         disk: Arc<dyn Disk>,
         shared_state: Arc<SharedState>,
         mut staging: OwnedMutexGuard<SnapshotStaging>,
-    ) -> Result<Restoring, RestoreFailed> {
-        let bank = shared_state.banks.current().next();
+    ) -> Result<SnapshotRestore, RestoreFailed> {
+        let state_copy = shared_state.state_copies.current().next();
         let mut writes = Batch::default();
-        bank.clear(&mut writes);
-        staging.installed(&mut writes);
-        let restoring = Restoring { disk, shared_state, staging, bank, reader: FileReader::default() };
-        restoring.write(writes).await?;
-        Ok(restoring)
+        state_copy.clear(&mut writes);
+        staging.clear_after_install(&mut writes);
+        let restore =
+            SnapshotRestore { disk, shared_state, staging, state_copy, reader: SnapshotFileReader::default() };
+        restore.write(writes).await?;
+        Ok(restore)
     }
 
     /// Takes the next bytes of the file, in pieces of any length. Returns when their content is durable.
@@ -103,7 +104,7 @@ impl Restoring {
     /// If the file is not valid. It must not be fed any further then.
     pub async fn feed(&mut self, bytes: &[u8]) -> Result<(), RestoreFailed> {
         for chunk in self.reader.feed(bytes)? {
-            let writes = self.bank.place(pairs(chunk)?);
+            let writes = self.state_copy.redirect_batch(chunk_to_batch(chunk)?);
             self.write(writes).await?;
         }
         Ok(())
@@ -113,33 +114,33 @@ impl Restoring {
     ///
     /// # Errors
     /// If the file ends too early, or its content does not match its header.
-    pub async fn finish(mut self) -> Result<Restored, RestoreFailed> {
-        let Inspected { header, progress, chain, links, custodians, slots, audit_heads, .. } =
+    pub async fn finish(mut self) -> Result<RestoredSnapshot, RestoreFailed> {
+        let VerifiedSnapshotFile { header, progress, chain, configs, custodians, slots, audit_heads, .. } =
             std::mem::take(&mut self.reader).finish()?;
         let custodians = custodians.ok_or(RestoreFailed::NoCustodians)?;
-        let staged = Staged::new(header.clone(), progress);
+        let staged = StagedSnapshot::new(header.clone(), progress);
         let mut writes = Batch::default();
-        staged.put(&mut writes);
+        staged.add_to_batch(&mut writes);
         self.write(writes).await?;
-        self.staging.keep(staged);
-        Ok(Restored { header, chain, links, custodians, slots, audit_heads })
+        self.staging.set_staged(staged);
+        Ok(RestoredSnapshot { header, chain, configs, custodians, slots, audit_heads })
     }
 
     async fn write(&self, writes: Batch) -> Result<(), RestoreFailed> {
         self.disk.write(writes).await.map_err(|failed| {
-            self.shared_state.halt.halt(Fatal::Disk(failed.clone()));
+            self.shared_state.halt.halt(FatalError::Disk(failed.clone()));
             RestoreFailed::Disk(failed)
         })
     }
 }
 
-fn pairs(chunk: SnapshotChunk) -> Result<Batch, FileBroken> {
+fn chunk_to_batch(chunk: SnapshotChunk) -> Result<Batch, SnapshotFileError> {
     let mut writes = Batch::default();
     for pair in chunk.pairs {
-        let space = space_of(pair.table);
-        let position = space == Space::Machine && Position::lies_at(&pair.key);
-        if !position && !is_of_state(space, &pair.key) {
-            return Err(FileBroken::Unreadable);
+        let space = table_to_space(pair.table);
+        let position = space == Space::Machine && StoredLogPosition::is_position_key(&pair.key);
+        if !position && !is_replicated_state_key(space, &pair.key) {
+            return Err(SnapshotFileError::Unreadable);
         }
         writes.put(space, pair.key, pair.value);
     }
@@ -149,33 +150,37 @@ fn pairs(chunk: SnapshotChunk) -> Result<Batch, FileBroken> {
 /// Makes the restored snapshot `image` the current state, as a part of `batch`. Before that, reads it back from the
 /// disk and verifies it and the mandate again. Returns the last entry that the snapshot covers, or `None` if it is not
 /// there.
-pub(crate) fn make_current(
+pub(crate) fn activate_restored_snapshot(
     disk: &Arc<dyn Disk>,
     image: &Digest,
-    mandate: &SignedRecoveryGrant,
+    mandate: &SignedMandate,
     batch: &mut Batch,
 ) -> Result<Option<LogId>, StartFailed> {
     let damaged = StartFailed::Damaged;
-    let staged = staged(&**disk).map_err(StartFailed::Disk)?.filter(|staged| staged.header.image() == *image);
+    let staged = load_staged_snapshot(&**disk)
+        .map_err(StartFailed::Disk)?
+        .filter(|staged| staged.header.snapshot_id() == *image);
     let Some(staged) = staged else { return Ok(None) };
-    let old = StateCopy::current(&**disk).map_err(crate::ledger::not_loaded)?;
+    let old = StateCopy::current(&**disk).map_err(crate::ledger::load_error_to_start_error)?;
     let new = old.next();
-    let lying = new.of(disk.clone());
-    let (mut machine, meta) = prove(&lying, &staged, Some(staged.header.lineage)).map_err(crate::ledger::not_loaded)?;
-    if !mandate.follows(machine.chain()) {
+    let staged_state = new.reader(disk.clone());
+    let (mut machine, meta) = verify_staged_snapshot(&staged_state, &staged, Some(staged.header.lineage))
+        .map_err(crate::ledger::load_error_to_start_error)?;
+    if !mandate.is_valid_for_chain(machine.chain()) {
         return Err(damaged("the custodians' mandate is not for the restored snapshot"));
     }
-    let founding = machine.chain().signed_genesis().cloned().ok_or(damaged("the restored snapshot has no founding"))?;
-    let position = Position { last: meta.last_log_id, membership: meta.last_membership };
+    let signed_genesis =
+        machine.chain().signed_genesis().cloned().ok_or(damaged("the restored snapshot has no founding"))?;
+    let position = StoredLogPosition { last: meta.last_log_id, membership: meta.last_membership };
     let last = position.last.ok_or(damaged("the restored snapshot ends nowhere"))?;
     let mut writes = Batch::default();
     // The custodians have accepted this state with their mandate, so it counts as confirmed.
-    let state = machine.store_installed(last.index, Some(last.index), &mut writes);
+    let state = machine.store_snapshot_installed(last.index, Some(last.index), &mut writes);
     position.write(&state, &mut writes);
-    batch.0.extend(new.place(writes).0);
-    new.select(batch);
+    batch.0.extend(new.redirect_batch(writes).0);
+    new.make_current(batch);
     old.clear(batch);
-    SnapshotStaging::default().installed(batch);
-    crate::node_files::pin_restored(&founding.genesis, batch);
+    SnapshotStaging::default().clear_after_install(batch);
+    crate::node_files::pin_restored_genesis(&signed_genesis.genesis, batch);
     Ok(Some(last))
 }

@@ -11,13 +11,13 @@ use std::ops::{Add, AddAssign, Deref, Sub, SubAssign};
 use std::time::Duration;
 
 #[derive(Debug)]
-pub(crate) struct Runtime;
+pub(crate) struct RaftRuntime;
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for RaftRuntime {
     type JoinError = runtime::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = runtime::JoinHandle<T>;
     type Sleep = runtime::Sleep;
-    type Instant = Instant;
+    type Instant = RaftInstant;
     type TimeoutError = runtime::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = runtime::Timeout<T>;
     type ThreadLocalRng = Jitter;
@@ -38,7 +38,7 @@ impl AsyncRuntime for Runtime {
         runtime::sleep(duration)
     }
 
-    fn sleep_until(deadline: Instant) -> Self::Sleep {
+    fn sleep_until(deadline: RaftInstant) -> Self::Sleep {
         runtime::sleep_until(deadline.0)
     }
 
@@ -46,7 +46,7 @@ impl AsyncRuntime for Runtime {
         runtime::timeout(duration, future)
     }
 
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Instant, future: F) -> Self::Timeout<R, F> {
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: RaftInstant, future: F) -> Self::Timeout<R, F> {
         runtime::timeout_at(deadline.0, future)
     }
 
@@ -59,7 +59,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn new(_threads: usize) -> Self {
-        Runtime
+        RaftRuntime
     }
 
     /// # Panics
@@ -80,43 +80,43 @@ impl AsyncRuntime for Runtime {
 
 /// [`runtime::Instant`] with openraft's trait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Instant(runtime::Instant);
+pub(crate) struct RaftInstant(runtime::Instant);
 
-impl openraft_rt::Instant for Instant {
+impl openraft_rt::Instant for RaftInstant {
     fn now() -> Self {
-        Instant(runtime::now())
+        RaftInstant(runtime::now())
     }
 }
 
-impl Add<Duration> for Instant {
-    type Output = Instant;
-    fn add(self, d: Duration) -> Instant {
-        Instant(self.0 + d)
+impl Add<Duration> for RaftInstant {
+    type Output = RaftInstant;
+    fn add(self, d: Duration) -> RaftInstant {
+        RaftInstant(self.0 + d)
     }
 }
 
-impl AddAssign<Duration> for Instant {
+impl AddAssign<Duration> for RaftInstant {
     fn add_assign(&mut self, d: Duration) {
         self.0 += d;
     }
 }
 
-impl Sub<Duration> for Instant {
-    type Output = Instant;
-    fn sub(self, d: Duration) -> Instant {
-        Instant(self.0 - d)
+impl Sub<Duration> for RaftInstant {
+    type Output = RaftInstant;
+    fn sub(self, d: Duration) -> RaftInstant {
+        RaftInstant(self.0 - d)
     }
 }
 
-impl SubAssign<Duration> for Instant {
+impl SubAssign<Duration> for RaftInstant {
     fn sub_assign(&mut self, d: Duration) {
         self.0 -= d;
     }
 }
 
-impl Sub<Instant> for Instant {
+impl Sub<RaftInstant> for RaftInstant {
     type Output = Duration;
-    fn sub(self, earlier: Instant) -> Duration {
+    fn sub(self, earlier: RaftInstant) -> Duration {
         self.0 - earlier.0
     }
 }
@@ -124,23 +124,23 @@ impl Sub<Instant> for Instant {
 /// [`watch`] with openraft's traits.
 pub(crate) struct FairWatch;
 
-pub(crate) struct Sender<T>(watch::Sender<T>);
-pub(crate) struct Receiver<T>(watch::Receiver<T>);
-pub(crate) struct Ref<'a, T>(watch::Ref<'a, T>);
+pub(crate) struct FairSender<T>(watch::Sender<T>);
+pub(crate) struct FairReceiver<T>(watch::Receiver<T>);
+pub(crate) struct FairRef<'a, T>(watch::Ref<'a, T>);
 
-impl<T> Clone for Sender<T> {
+impl<T> Clone for FairSender<T> {
     fn clone(&self) -> Self {
-        Sender(self.0.clone())
+        FairSender(self.0.clone())
     }
 }
 
-impl<T> Clone for Receiver<T> {
+impl<T> Clone for FairReceiver<T> {
     fn clone(&self) -> Self {
-        Receiver(self.0.clone())
+        FairReceiver(self.0.clone())
     }
 }
 
-impl<T> Deref for Ref<'_, T> {
+impl<T> Deref for FairRef<'_, T> {
     type Target = T;
     fn deref(&self) -> &T {
         &self.0
@@ -148,17 +148,17 @@ impl<T> Deref for Ref<'_, T> {
 }
 
 impl Watch for FairWatch {
-    type Sender<T: OptionalSend + OptionalSync> = Sender<T>;
-    type Receiver<T: OptionalSend + OptionalSync> = Receiver<T>;
-    type Ref<'a, T: OptionalSend + 'a> = Ref<'a, T>;
+    type Sender<T: OptionalSend + OptionalSync> = FairSender<T>;
+    type Receiver<T: OptionalSend + OptionalSync> = FairReceiver<T>;
+    type Ref<'a, T: OptionalSend + 'a> = FairRef<'a, T>;
 
-    fn channel<T: OptionalSend + OptionalSync>(init: T) -> (Sender<T>, Receiver<T>) {
+    fn channel<T: OptionalSend + OptionalSync>(init: T) -> (FairSender<T>, FairReceiver<T>) {
         let (tx, rx) = watch::channel(init);
-        (Sender(tx), Receiver(rx))
+        (FairSender(tx), FairReceiver(rx))
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchSender<FairWatch, T> for Sender<T> {
+impl<T: OptionalSend + OptionalSync> WatchSender<FairWatch, T> for FairSender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         self.0.send(value).map_err(SendError)
     }
@@ -167,25 +167,25 @@ impl<T: OptionalSend + OptionalSync> WatchSender<FairWatch, T> for Sender<T> {
         self.0.modify(modify)
     }
 
-    fn borrow_watched(&self) -> Ref<'_, T> {
-        Ref(self.0.borrow())
+    fn borrow_watched(&self) -> FairRef<'_, T> {
+        FairRef(self.0.borrow())
     }
 
-    fn subscribe(&self) -> Receiver<T> {
-        Receiver(self.0.subscribe())
+    fn subscribe(&self) -> FairReceiver<T> {
+        FairReceiver(self.0.subscribe())
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchReceiver<FairWatch, T> for Receiver<T> {
+impl<T: OptionalSend + OptionalSync> WatchReceiver<FairWatch, T> for FairReceiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         self.0.changed().await.map_err(|_| RecvError(()))
     }
 
-    fn borrow_watched(&self) -> Ref<'_, T> {
-        Ref(self.0.borrow())
+    fn borrow_watched(&self) -> FairRef<'_, T> {
+        FairRef(self.0.borrow())
     }
 
-    fn borrow_and_update(&mut self) -> Ref<'_, T> {
-        Ref(self.0.borrow_and_update())
+    fn borrow_and_update(&mut self) -> FairRef<'_, T> {
+        FairRef(self.0.borrow_and_update())
     }
 }

@@ -4,33 +4,35 @@
 //!
 //! Must not contain: when a snapshot is handed to Raft (`install.rs`), how it becomes the current state (`store.rs`).
 
-use super::snapshot::{Image, VerifiedSnapshot, id_of, meta_of, space_of};
-use super::store::{Position, SharedState};
-use super::wire::{Unreadable, need};
+use super::snapshot::{
+    ReceivedSnapshot, SnapshotContent, log_id_from_header_form, snapshot_meta_from_header, table_to_space,
+};
+use super::store::{SharedState, StoredLogPosition};
+use super::wire::{InvalidMessage, decode_required};
 use super::{LogId, SnapshotMeta, Vote};
-use crate::Fatal;
-use crate::machine::{LoadFailed, Machine, is_of_state};
-use crate::peers::Turned;
+use crate::FatalError;
+use crate::machine::{LoadFailed, StateMachine, is_replicated_state_key};
+use crate::peers::FrameRejection;
 use crate::state_copy::StateCopy;
 use bytes::Bytes;
 use claviger_core::codec::{Canonical, Malformed, Reader, Writer};
 use claviger_core::name::{Digest, Lineage, NodeId};
-use claviger_core::snapshot::{HEADER_BYTES_MAX, Part, Progress, SnapshotChunk, SnapshotHeader};
-use claviger_env::disk::{Batch, Disk, DiskFailed, Reading, Space};
+use claviger_core::snapshot::{HEADER_BYTES_MAX, SnapshotChunk, SnapshotHeader, SnapshotPart, SnapshotProgress};
+use claviger_env::disk::{Batch, Disk, DiskFailed, DiskReader, Space};
 use claviger_env::runtime;
 use claviger_proto::peer::v1 as pb;
 use std::sync::Arc;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// In `Space::Raft`: the snapshot that is being received, and its progress.
-const STAGED: &[u8] = b"staged";
+const STAGED_KEY: &[u8] = b"staged";
 const FORMAT: u16 = 1;
 
 /// Receives snapshots, one at a time. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct SnapshotReceiver(Arc<Shared>);
+pub(crate) struct SnapshotReceiver(Arc<ReceiverState>);
 
-struct Shared {
+struct ReceiverState {
     disk: Arc<dyn Disk>,
     shared_state: Arc<SharedState>,
     /// Held by each writer to the other copy of the state, and by a verified snapshot until it is installed or dropped.
@@ -42,68 +44,71 @@ struct Shared {
 pub(crate) struct SnapshotStaging {
     /// The vote of the last offer since this node's start.
     vote: Option<Vote>,
-    staged: Option<Staged>,
+    staged: Option<StagedSnapshot>,
 }
 
 impl SnapshotStaging {
     /// Call this when the staged snapshot becomes the current state.
-    pub fn installed(&mut self, writes: &mut Batch) {
+    pub fn clear_after_install(&mut self, writes: &mut Batch) {
         self.staged = None;
-        writes.delete(Space::Raft, STAGED);
+        writes.delete(Space::Raft, STAGED_KEY);
     }
 
     /// Call this when the other copy of the state contains a whole snapshot.
-    pub fn keep(&mut self, staged: Staged) {
+    pub fn set_staged(&mut self, staged: StagedSnapshot) {
         self.staged = Some(staged);
     }
 }
 
 /// A snapshot that was received at least in part. Stored as: `FORMAT`, LP(header), progress.
 #[derive(Clone)]
-pub(crate) struct Staged {
+pub(crate) struct StagedSnapshot {
     pub header: SnapshotHeader,
-    progress: Progress,
+    progress: SnapshotProgress,
 }
 
-impl Staged {
-    pub fn new(header: SnapshotHeader, progress: Progress) -> Staged {
-        Staged { header, progress }
+impl StagedSnapshot {
+    pub fn new(header: SnapshotHeader, progress: SnapshotProgress) -> StagedSnapshot {
+        StagedSnapshot { header, progress }
     }
 
     /// Stores which snapshot is being received, and its progress, as a part of `writes`.
-    pub fn put(&self, writes: &mut Batch) {
-        writes.put(Space::Raft, STAGED, self.to_bytes());
+    pub fn add_to_batch(&self, writes: &mut Batch) {
+        writes.put(Space::Raft, STAGED_KEY, self.to_bytes());
     }
 }
 
 /// The snapshot that was staged before this start. Data that cannot be read is from another release, and counts as absent.
-pub(crate) fn staged(disk: &dyn Reading) -> Result<Option<Staged>, DiskFailed> {
-    Ok(disk.read(Space::Raft, STAGED)?.and_then(|bytes| Staged::from_bytes(&bytes).ok()))
+pub(crate) fn load_staged_snapshot(disk: &dyn DiskReader) -> Result<Option<StagedSnapshot>, DiskFailed> {
+    Ok(disk.read(Space::Raft, STAGED_KEY)?.and_then(|bytes| StagedSnapshot::from_bytes(&bytes).ok()))
 }
 
-impl Canonical for Staged {
+impl Canonical for StagedSnapshot {
     fn write(&self, w: &mut Writer) {
-        w.u16(FORMAT).lp(&self.header.to_bytes());
+        w.u16(FORMAT).len_prefixed(&self.header.to_bytes());
         self.progress.write(w);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        Ok(Staged { header: SnapshotHeader::from_bytes(r.lp(HEADER_BYTES_MAX)?)?, progress: Progress::read(r)? })
+        Ok(StagedSnapshot {
+            header: SnapshotHeader::from_bytes(r.len_prefixed(HEADER_BYTES_MAX)?)?,
+            progress: SnapshotProgress::read(r)?,
+        })
     }
 }
 
 /// The result of taking a part.
-pub(crate) enum Taken {
+pub(crate) enum ReceiveOutcome {
     /// More parts must follow: from this chunk on, after this digest.
-    More(u64, Digest),
+    NeedsMore(u64, Digest),
     /// The snapshot is complete and verified.
-    Whole { vote: Vote, meta: SnapshotMeta, image: Image },
+    Complete { vote: Vote, meta: SnapshotMeta, image: SnapshotContent },
 }
 
 /// A received part, and the snapshot to which it belongs.
-struct Piece {
+struct ReceivedPart {
     vote: Vote,
     image: Digest,
     part: Bytes,
@@ -113,44 +118,55 @@ struct Piece {
 impl SnapshotReceiver {
     /// Continues with the snapshot that was staged before this start, or clears it if it is of no use any more.
     pub async fn open(disk: Arc<dyn Disk>, shared_state: Arc<SharedState>) -> Result<SnapshotReceiver, DiskFailed> {
-        let (stored, staged) = (disk.read(Space::Raft, STAGED)?, staged(&*disk)?);
-        let applied = shared_state.view.read().0.applied;
+        let (stored, staged) = (disk.read(Space::Raft, STAGED_KEY)?, load_staged_snapshot(&*disk)?);
+        let applied = shared_state.view.read().0.applied_index;
         let staged = staged.filter(|staged| staged.header.last.index > applied);
-        let other = shared_state.banks.current().next();
+        let other = shared_state.state_copies.current().next();
         if staged.is_none() && (stored.is_some() || !other.is_empty(&*disk)?) {
             let mut writes = Batch::default();
             other.clear(&mut writes);
-            writes.delete(Space::Raft, STAGED);
+            writes.delete(Space::Raft, STAGED_KEY);
             disk.write(writes).await?;
         }
         let staging = Arc::new(Mutex::new(SnapshotStaging { vote: None, staged }));
-        Ok(SnapshotReceiver(Arc::new(Shared { disk, shared_state, staging })))
+        Ok(SnapshotReceiver(Arc::new(ReceiverState { disk, shared_state, staging })))
     }
 
     /// Handles a leader's offer. Returns how many chunks this node already has, and the digest after them.
-    pub async fn offer(&self, offer: pb::SnapshotOffer, pinned: Option<Lineage>) -> Result<(u64, Digest), Turned> {
-        let vote: Vote = need(offer.vote).map_err(unreadable)?;
+    pub async fn handle_offer(
+        &self,
+        offer: pb::SnapshotOffer,
+        pinned: Option<Lineage>,
+    ) -> Result<(u64, Digest), FrameRejection> {
+        let vote: Vote = decode_required(offer.vote).map_err(to_unreadable_rejection)?;
         let header = read_header(&offer.header)?;
         if pinned != Some(header.lineage) {
-            return Err(Turned::OtherCluster);
+            return Err(FrameRejection::OtherCluster);
         }
-        let staging = self.staging()?;
+        let staging = self.try_lock_staging()?;
         let snapshot_receiver = self.clone();
-        detached(async move { snapshot_receiver.begin(staging, vote, header, offer.anew).await }).await
+        run_uncancellable(
+            async move { snapshot_receiver.begin_or_resume_transfer(staging, vote, header, offer.anew).await },
+        )
+        .await
     }
 
     /// Takes a part of the snapshot that was offered last.
-    pub async fn take(&self, part: pb::SnapshotPart, pinned: Option<Lineage>) -> Result<Taken, Turned> {
-        let piece = Piece::read(part).map_err(unreadable)?;
-        let staging = self.staging()?;
+    pub async fn receive_part(
+        &self,
+        part: pb::SnapshotPart,
+        pinned: Option<Lineage>,
+    ) -> Result<ReceiveOutcome, FrameRejection> {
+        let received = ReceivedPart::from_proto(part).map_err(to_unreadable_rejection)?;
+        let staging = self.try_lock_staging()?;
         let snapshot_receiver = self.clone();
-        detached(async move { snapshot_receiver.put(staging, piece, pinned).await }).await
+        run_uncancellable(async move { snapshot_receiver.process_part(staging, received, pinned).await }).await
     }
 
     /// Drops a snapshot that this node's state has overtaken.
-    pub async fn tidy(&self) {
-        let applied = self.0.shared_state.view.read().0.applied;
-        let Ok(mut staging) = self.staging() else { return };
+    pub async fn drop_outdated_snapshot(&self) {
+        let applied = self.0.shared_state.view.read().0.applied_index;
+        let Ok(mut staging) = self.try_lock_staging() else { return };
         if staging.staged.as_ref().is_some_and(|staged| staged.header.last.index <= applied) {
             // If this fails, the node was already halted.
             let _ = self.drop_staged(&mut staging).await;
@@ -158,41 +174,41 @@ impl SnapshotReceiver {
     }
 
     /// Fails while another snapshot is handled. The sender tries again later.
-    pub fn staging(&self) -> Result<OwnedMutexGuard<SnapshotStaging>, Turned> {
-        self.0.staging.clone().try_lock_owned().map_err(|_| Turned::NotYet)
+    pub fn try_lock_staging(&self) -> Result<OwnedMutexGuard<SnapshotStaging>, FrameRejection> {
+        self.0.staging.clone().try_lock_owned().map_err(|_| FrameRejection::BusyWithSnapshot)
     }
 
     fn other_copy(&self) -> StateCopy {
-        self.0.shared_state.banks.current().next()
+        self.0.shared_state.state_copies.current().next()
     }
 
-    async fn begin(
+    async fn begin_or_resume_transfer(
         &self,
         mut staging: OwnedMutexGuard<SnapshotStaging>,
         vote: Vote,
         header: SnapshotHeader,
         anew: bool,
-    ) -> Result<(u64, Digest), Turned> {
-        let older = |staged: &Staged| staged.header.last.index > header.last.index;
+    ) -> Result<(u64, Digest), FrameRejection> {
+        let older = |staged: &StagedSnapshot| staged.header.last.index > header.last.index;
         let stale = staging.vote == Some(vote) && staging.staged.as_ref().is_some_and(older);
         if staging.vote.is_some_and(|heard| heard > vote) || stale {
-            return Err(Turned::NotYet);
+            return Err(FrameRejection::BusyWithSnapshot);
         }
         staging.vote = Some(vote);
         if let Some(staged) = staging.staged.as_ref().filter(|staged| staged.header == header && !anew) {
             if staged.progress.chunks > 0 {
-                self.0.shared_state.counts.snapshot_resumed();
+                self.0.shared_state.counters.count_snapshot_resumed();
             }
             let (index, chunks) = (staged.header.last.index, staged.progress.chunks);
             tracing::info!(index, chunks, "receiving a snapshot, from where the transfer broke off");
             return Ok((staged.progress.chunks, staged.progress.digest));
         }
         tracing::info!(index = header.last.index, anew, "receiving a snapshot");
-        let progress = Progress::begin(header.image());
-        let staged = Staged { header, progress };
+        let progress = SnapshotProgress::new(header.snapshot_id());
+        let staged = StagedSnapshot { header, progress };
         let mut writes = Batch::default();
         self.other_copy().clear(&mut writes);
-        staged.put(&mut writes);
+        staged.add_to_batch(&mut writes);
         staging.staged = None;
         self.write(writes).await?;
         let answer = (staged.progress.chunks, staged.progress.digest);
@@ -200,113 +216,117 @@ impl SnapshotReceiver {
         Ok(answer)
     }
 
-    async fn put(
+    async fn process_part(
         &self,
         staging: OwnedMutexGuard<SnapshotStaging>,
-        piece: Piece,
+        received: ReceivedPart,
         pinned: Option<Lineage>,
-    ) -> Result<Taken, Turned> {
-        let staged = staging.staged.as_ref().ok_or(Turned::Unreadable)?;
-        if staging.vote != Some(piece.vote) || staged.header.image() != piece.image {
-            return Err(Turned::Unreadable);
+    ) -> Result<ReceiveOutcome, FrameRejection> {
+        let staged = staging.staged.as_ref().ok_or(FrameRejection::Unreadable)?;
+        if staging.vote != Some(received.vote) || staged.header.snapshot_id() != received.image {
+            return Err(FrameRejection::Unreadable);
         }
         let mut progress = staged.progress.clone();
-        let taken = progress.take(&piece.part, &piece.digest);
+        let taken = progress.accept_part(&received.part, &received.digest);
         match taken {
-            Ok(Part::Chunk(chunk)) => self.store(staging, progress, chunk).await,
-            Ok(Part::End(_)) => self.close(staging, piece.vote, pinned).await,
-            Err(_) if ends(&staged.progress, &piece.part) => {
-                self.refuse(staging, "its end does not fit what came before it").await
+            Ok(SnapshotPart::Chunk(chunk)) => self.store_chunk(staging, progress, chunk).await,
+            Ok(SnapshotPart::End(_)) => self.verify_complete_snapshot(staging, received.vote, pinned).await,
+            Err(_) if is_end_part(&staged.progress, &received.part) => {
+                self.reject_snapshot(staging, "its end does not fit what came before it").await
             }
             // A chunk that this node already has was sent again, because its sender got no answer.
-            Err(_) if repeats(&staged.progress, &piece.part) => {
-                Ok(Taken::More(staged.progress.chunks, staged.progress.digest))
+            Err(_) if is_repeated_chunk(&staged.progress, &received.part) => {
+                Ok(ReceiveOutcome::NeedsMore(staged.progress.chunks, staged.progress.digest))
             }
-            Err(_) => Err(Turned::Unreadable),
+            Err(_) => Err(FrameRejection::Unreadable),
         }
     }
 
-    async fn store(
+    async fn store_chunk(
         &self,
         mut staging: OwnedMutexGuard<SnapshotStaging>,
-        progress: Progress,
+        progress: SnapshotProgress,
         chunk: SnapshotChunk,
-    ) -> Result<Taken, Turned> {
-        let Some(mut staged) = staging.staged.clone() else { return Err(Turned::Unreadable) };
+    ) -> Result<ReceiveOutcome, FrameRejection> {
+        let Some(mut staged) = staging.staged.clone() else { return Err(FrameRejection::Unreadable) };
         let mut writes = Batch::default();
         for pair in chunk.pairs {
-            let space = space_of(pair.table);
-            let position = space == Space::Machine && Position::lies_at(&pair.key);
-            if !position && !is_of_state(space, &pair.key) {
-                return self.refuse(staging, "it holds an entry that no state can have").await;
+            let space = table_to_space(pair.table);
+            let position = space == Space::Machine && StoredLogPosition::is_position_key(&pair.key);
+            if !position && !is_replicated_state_key(space, &pair.key) {
+                return self.reject_snapshot(staging, "it holds an entry that no state can have").await;
             }
             writes.put(space, pair.key, pair.value);
         }
         staged.progress = progress;
-        let mut writes = self.other_copy().place(writes);
-        staged.put(&mut writes);
+        let mut writes = self.other_copy().redirect_batch(writes);
+        staged.add_to_batch(&mut writes);
         self.write(writes).await?;
-        let answer = Taken::More(staged.progress.chunks, staged.progress.digest);
+        let answer = ReceiveOutcome::NeedsMore(staged.progress.chunks, staged.progress.digest);
         staging.staged = Some(staged);
         Ok(answer)
     }
 
     /// All parts have arrived. From here on, only the content of the disk counts: it may differ from what was sent.
-    async fn close(
+    async fn verify_complete_snapshot(
         &self,
         staging: OwnedMutexGuard<SnapshotStaging>,
         vote: Vote,
         pinned: Option<Lineage>,
-    ) -> Result<Taken, Turned> {
-        let Some(staged) = staging.staged.clone() else { return Err(Turned::Unreadable) };
-        let disk: Arc<dyn Reading> = self.0.disk.clone();
-        let lying = self.other_copy().of(disk);
-        match prove(&lying, &staged, pinned) {
+    ) -> Result<ReceiveOutcome, FrameRejection> {
+        let Some(staged) = staging.staged.clone() else { return Err(FrameRejection::Unreadable) };
+        let disk: Arc<dyn DiskReader> = self.0.disk.clone();
+        let staged_state = self.other_copy().reader(disk);
+        match verify_staged_snapshot(&staged_state, &staged, pinned) {
             Ok((machine, meta)) => {
-                let image = Image::Proven(Box::new(VerifiedSnapshot { machine, staging }));
-                Ok(Taken::Whole { vote, meta, image })
+                let image = SnapshotContent::Verified(Box::new(ReceivedSnapshot { machine, staging }));
+                Ok(ReceiveOutcome::Complete { vote, meta, image })
             }
             Err(LoadFailed::Disk(failed)) => {
-                self.0.shared_state.halt.halt(Fatal::Disk(failed));
-                Err(Turned::Stopped)
+                self.0.shared_state.halt.halt(FatalError::Disk(failed));
+                Err(FrameRejection::Stopped)
             }
-            Err(LoadFailed::Damaged(what)) => self.refuse(staging, what).await,
+            Err(LoadFailed::Damaged(what)) => self.reject_snapshot(staging, what).await,
             Err(LoadFailed::NewerRelease(_)) => {
-                self.refuse(staging, "it has a feature level that this release does not read").await
+                self.reject_snapshot(staging, "it has a feature level that this release does not read").await
             }
         }
     }
 
     /// Drops the whole snapshot. If it is offered again, the transfer begins from the start.
-    async fn refuse(&self, mut staging: OwnedMutexGuard<SnapshotStaging>, what: &'static str) -> Result<Taken, Turned> {
-        self.0.shared_state.counts.snapshot_refused();
+    async fn reject_snapshot(
+        &self,
+        mut staging: OwnedMutexGuard<SnapshotStaging>,
+        what: &'static str,
+    ) -> Result<ReceiveOutcome, FrameRejection> {
+        self.0.shared_state.counters.count_snapshot_refused();
         let index = staging.staged.as_ref().map(|staged| staged.header.last.index);
         tracing::warn!(what, index, "a received snapshot is not valid, and was deleted");
         self.drop_staged(&mut staging).await?;
-        Err(Turned::Unreadable)
+        Err(FrameRejection::Unreadable)
     }
 
-    async fn drop_staged(&self, staging: &mut SnapshotStaging) -> Result<(), Turned> {
+    async fn drop_staged(&self, staging: &mut SnapshotStaging) -> Result<(), FrameRejection> {
         staging.staged = None;
         let mut writes = Batch::default();
         self.other_copy().clear(&mut writes);
-        writes.delete(Space::Raft, STAGED);
+        writes.delete(Space::Raft, STAGED_KEY);
         self.write(writes).await
     }
 
-    async fn write(&self, writes: Batch) -> Result<(), Turned> {
+    async fn write(&self, writes: Batch) -> Result<(), FrameRejection> {
         self.0.disk.write(writes).await.map_err(|failed| {
-            self.0.shared_state.halt.halt(Fatal::Disk(failed));
-            Turned::Stopped
+            self.0.shared_state.halt.halt(FatalError::Disk(failed));
+            FrameRejection::Stopped
         })
     }
 }
 
-impl Piece {
-    fn read(part: pb::SnapshotPart) -> Result<Piece, Unreadable> {
-        let digest = |bytes: &[u8]| bytes.try_into().map(Digest).map_err(|_| Unreadable);
-        Ok(Piece {
-            vote: need(part.vote)?,
+impl ReceivedPart {
+    fn from_proto(part: pb::SnapshotPart) -> Result<ReceivedPart, InvalidMessage> {
+        let digest = |bytes: &[u8]| bytes.try_into().map(Digest).map_err(|_| InvalidMessage);
+        Ok(ReceivedPart {
+            vote: decode_required(part.vote)?,
             image: digest(&part.image)?,
             digest: digest(&part.digest)?,
             part: part.part,
@@ -316,49 +336,53 @@ impl Piece {
 
 /// Runs `work` in a task of its own, so that it completes even if the caller is dropped. Otherwise `SnapshotStaging`
 /// could miss a write that the disk has stored.
-async fn detached<T: Send + 'static>(
-    doing: impl Future<Output = Result<T, Turned>> + Send + 'static,
-) -> Result<T, Turned> {
-    runtime::spawn(doing).await.unwrap_or(Err(Turned::Stopped))
+async fn run_uncancellable<T: Send + 'static>(
+    work: impl Future<Output = Result<T, FrameRejection>> + Send + 'static,
+) -> Result<T, FrameRejection> {
+    runtime::spawn(work).await.unwrap_or(Err(FrameRejection::Stopped))
 }
 
 /// Reads the whole received state back, and compares it with the header and with this node's lineage.
-pub(crate) fn prove(
-    lying: &dyn Reading,
-    staged: &Staged,
+pub(crate) fn verify_staged_snapshot(
+    staged_state: &dyn DiskReader,
+    staged: &StagedSnapshot,
     pinned: Option<Lineage>,
-) -> Result<(Machine, SnapshotMeta), LoadFailed> {
+) -> Result<(StateMachine, SnapshotMeta), LoadFailed> {
     let header = &staged.header;
-    let meta = meta_of(&header.last, &header.members).map_err(|_| LoadFailed::Damaged("the header's membership"))?;
-    let position = Position::read(lying)?;
-    let (machine, sound) = Machine::gather(lying, pinned)?;
-    let sum = machine.sum();
+    let meta = snapshot_meta_from_header(&header.last, &header.members)
+        .map_err(|_| LoadFailed::Damaged("the header's membership"))?;
+    let position = StoredLogPosition::read(staged_state)?;
+    let (machine, hashes_match) = StateMachine::read_state(staged_state, pinned)?;
+    let sum = machine.state_summary();
     let checks = [
-        (sound, "its state's hash is another"),
+        (hashes_match, "its state's hash is another"),
         (position.last == meta.last_log_id, "it ends at another entry than its header says"),
         (position.membership == meta.last_membership, "it has other members than its header says"),
-        (sum.place.sequence == header.sequence && sum.place.txn_count == header.txn_count, "it is of another place"),
-        (sum.place.time == header.time, "it is of another time"),
+        (
+            sum.applied.revision == header.revision && sum.applied.txn_count == header.txn_count,
+            "it is of another place",
+        ),
+        (sum.applied.time == header.time, "it is of another time"),
         ((sum.shared, sum.local) == (header.shared, header.local), "its header names another state hash"),
-        (machine.chain().head().is_some_and(|h| h.header.generation == header.generation), "its generation is another"),
-        (pairs(lying)? == staged.progress.pairs, "there are more pairs, or fewer, than were sent"),
+        (machine.chain().head().is_some_and(|h| h.config.generation == header.generation), "its generation is another"),
+        (count_pairs(staged_state)? == staged.progress.pairs, "there are more pairs, or fewer, than were sent"),
     ];
     if let Some((_, what)) = checks.into_iter().find(|(good, _)| !good) {
         return Err(LoadFailed::Damaged(what));
     }
-    let roster = machine.chain().roster();
+    let member_list = machine.chain().member_list();
     // Use the member list of the snapshot: this node's own may be older or newer.
-    let known = |id: &u64| roster.is_some_and(|roster| roster.member(NodeId(*id)).is_some());
+    let known = |id: &u64| member_list.is_some_and(|member_list| member_list.member(NodeId(*id)).is_some());
     if !header.members.nodes.0.iter().all(known) {
         return Err(LoadFailed::Damaged("its members are not in its roster"));
     }
     Ok((machine, meta))
 }
 
-fn pairs(lying: &dyn Reading) -> Result<u64, LoadFailed> {
+fn count_pairs(staged_state: &dyn DiskReader) -> Result<u64, LoadFailed> {
     let mut pairs = 0;
     for space in [Space::Records, Space::Machine] {
-        crate::machine::scan_all(lying, space, |_| {
+        crate::machine::scan_all(staged_state, space, |_| {
             pairs += 1;
             Ok(())
         })?;
@@ -367,27 +391,27 @@ fn pairs(lying: &dyn Reading) -> Result<u64, LoadFailed> {
 }
 
 /// True if the part is a chunk that was taken before.
-fn repeats(progress: &Progress, part: &[u8]) -> bool {
-    matches!(Part::from_bytes(part), Ok(Part::Chunk(chunk)) if chunk.number < progress.chunks)
+fn is_repeated_chunk(progress: &SnapshotProgress, part: &[u8]) -> bool {
+    matches!(SnapshotPart::from_bytes(part), Ok(SnapshotPart::Chunk(chunk)) if chunk.number < progress.chunks)
 }
 
 /// True if the part is the end, and follows exactly the chunks that this node has.
-fn ends(progress: &Progress, part: &[u8]) -> bool {
-    matches!(Part::from_bytes(part), Ok(Part::End(end)) if end.chunks == progress.chunks)
+fn is_end_part(progress: &SnapshotProgress, part: &[u8]) -> bool {
+    matches!(SnapshotPart::from_bytes(part), Ok(SnapshotPart::End(end)) if end.chunks == progress.chunks)
 }
 
 /// The last log entry that an offered snapshot covers.
-pub(crate) fn last_of(offer: &pb::SnapshotOffer) -> Result<LogId, Turned> {
-    Ok(id_of(&read_header(&offer.header)?.last))
+pub(crate) fn offered_last_log_id(offer: &pb::SnapshotOffer) -> Result<LogId, FrameRejection> {
+    Ok(log_id_from_header_form(&read_header(&offer.header)?.last))
 }
 
-fn read_header(bytes: &[u8]) -> Result<SnapshotHeader, Turned> {
+fn read_header(bytes: &[u8]) -> Result<SnapshotHeader, FrameRejection> {
     if bytes.len() > HEADER_BYTES_MAX {
-        return Err(Turned::Unreadable);
+        return Err(FrameRejection::Unreadable);
     }
-    SnapshotHeader::from_bytes(bytes).map_err(|_| Turned::Unreadable)
+    SnapshotHeader::from_bytes(bytes).map_err(|_| FrameRejection::Unreadable)
 }
 
-fn unreadable(_: Unreadable) -> Turned {
-    Turned::Unreadable
+fn to_unreadable_rejection(_: InvalidMessage) -> FrameRejection {
+    FrameRejection::Unreadable
 }

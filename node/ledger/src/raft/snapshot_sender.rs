@@ -1,11 +1,15 @@
 //! Sends snapshots: cuts a pinned view of this node's state into chunks, one after another. Only one chunk at a time is in memory.
 
-use super::snapshot::{TABLES, members_of, place_of, space_of};
+use super::snapshot::{TABLES, log_id_to_header_form, membership_to_header_form, table_to_space};
 use super::{LogId, SnapshotMeta};
-use crate::machine::{LoadFailed, Machine, Published, Sum, is_own, state_in};
+use crate::machine::{
+    LoadFailed, PublishedState, StateMachine, StateSummary, is_replica_local_key, read_state_summary,
+};
 use claviger_core::codec::Canonical;
 use claviger_core::name::{Digest, Lineage};
-use claviger_core::snapshot::{ImagePair, ImageTable, NotNext, Progress, SnapshotChunk, SnapshotHeader};
+use claviger_core::snapshot::{
+    SnapshotChunk, SnapshotHeader, SnapshotPair, SnapshotPartError, SnapshotProgress, SnapshotTable,
+};
 use claviger_env::disk::DiskFailed;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -16,52 +20,52 @@ const SCAN_PAIRS: usize = 32;
 
 /// A view of the state that can be sent many times, with the same chunks each time.
 pub(crate) struct SnapshotSender {
-    view: Arc<Published>,
+    view: Arc<PublishedState>,
     meta: SnapshotMeta,
     header: SnapshotHeader,
     chunk_bytes: usize,
     /// Progress after each chunk that was already cut. An interrupted transfer continues from there.
-    cuts: Mutex<Vec<Progress>>,
+    progress_by_chunk: Mutex<Vec<SnapshotProgress>>,
     /// True if the view was verified after another node had refused a part.
-    looked: AtomicBool,
+    verified: AtomicBool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum CutFailed {
+pub(crate) enum ChunkingFailed {
     Disk(DiskFailed),
     /// The state is larger than a snapshot may be.
     TooLong,
 }
 
-impl std::fmt::Display for CutFailed {
+impl std::fmt::Display for ChunkingFailed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            CutFailed::Disk(failed) => failed.fmt(f),
-            CutFailed::TooLong => f.write_str("the state is longer than a snapshot may be"),
+            ChunkingFailed::Disk(failed) => failed.fmt(f),
+            ChunkingFailed::TooLong => f.write_str("the state is longer than a snapshot may be"),
         }
     }
 }
 
-impl std::error::Error for CutFailed {}
+impl std::error::Error for ChunkingFailed {}
 
 impl SnapshotSender {
     /// A snapshot of what `view` shows. `None` before the cluster init: there is nothing to send.
-    pub fn take(
-        view: Arc<Published>,
+    pub fn from_view(
+        view: Arc<PublishedState>,
         meta: SnapshotMeta,
         chunk_bytes: usize,
     ) -> Result<Option<SnapshotSender>, LoadFailed> {
         let (Some(last), Some(head)) = (meta.last_log_id.as_ref(), view.chain.head()) else { return Ok(None) };
-        let Some(stored) = state_in(&*view.pin)? else { return Ok(None) };
-        let Sum { place, shared, local } = Sum::from_bytes(&stored)?;
+        let Some(stored) = read_state_summary(&*view.pinned_disk)? else { return Ok(None) };
+        let StateSummary { applied: applied_state, shared, local } = StateSummary::from_bytes(&stored)?;
         let header = SnapshotHeader {
-            lineage: head.header.lineage,
-            generation: head.header.generation,
-            last: place_of(last),
-            members: members_of(&meta.last_membership),
-            sequence: place.sequence,
-            txn_count: place.txn_count,
-            time: place.time,
+            lineage: head.config.lineage,
+            generation: head.config.generation,
+            last: log_id_to_header_form(last),
+            members: membership_to_header_form(&meta.last_membership),
+            revision: applied_state.revision,
+            txn_count: applied_state.txn_count,
+            time: applied_state.time,
             shared,
             local,
         };
@@ -70,8 +74,8 @@ impl SnapshotSender {
             meta,
             header,
             chunk_bytes,
-            cuts: Mutex::default(),
-            looked: AtomicBool::default(),
+            progress_by_chunk: Mutex::default(),
+            verified: AtomicBool::default(),
         }))
     }
 
@@ -84,116 +88,123 @@ impl SnapshotSender {
     }
 
     /// The last log entry that the snapshot covers.
-    pub fn last(&self) -> Option<&LogId> {
+    pub fn last_log_id(&self) -> Option<&LogId> {
         self.meta.last_log_id.as_ref()
     }
 
     /// Size of the keys and values that were cut so far, in bytes, for the receiver that is furthest.
-    pub fn cut_bytes(&self) -> u64 {
-        self.cuts.lock().last().map_or(0, |progress| progress.bytes)
+    pub fn bytes_chunked(&self) -> u64 {
+        self.progress_by_chunk.lock().last().map_or(0, |progress| progress.bytes)
     }
 
     /// Reads the whole view and verifies its hashes. Only the first call does so, however often the snapshot is refused.
-    pub fn look_back(&self, pinned: Option<Lineage>) -> Result<(), LoadFailed> {
-        if self.looked.swap(true, Ordering::Relaxed) {
+    pub fn verify_view_once(&self, pinned: Option<Lineage>) -> Result<(), LoadFailed> {
+        if self.verified.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        Machine::load(&*self.view.pin, pinned).map(drop)
+        StateMachine::load(&*self.view.pinned_disk, pinned).map(drop)
     }
 
     /// Begins with the first chunk.
-    pub fn cut(self: &Arc<Self>) -> Cutter {
-        self.begin_near(0)
+    pub fn chunker_from_start(self: &Arc<Self>) -> SnapshotChunker {
+        self.chunker_at_nearest_known_chunk(0)
     }
 
     /// Continues after this many chunks. `None` if `digest` does not match: then the receiver has chunks that were cut differently.
-    pub async fn resume(self: &Arc<Self>, chunks: u64, digest: &Digest) -> Result<Option<Cutter>, CutFailed> {
-        let mut cutter = self.begin_near(chunks);
-        while cutter.progress.chunks < chunks {
-            if cutter.chunk()?.is_none() {
+    pub async fn resume_chunker(
+        self: &Arc<Self>,
+        chunks: u64,
+        digest: &Digest,
+    ) -> Result<Option<SnapshotChunker>, ChunkingFailed> {
+        let mut chunker = self.chunker_at_nearest_known_chunk(chunks);
+        while chunker.progress.chunks < chunks {
+            if chunker.next_chunk()?.is_none() {
                 return Ok(None);
             }
             // There may be gigabytes of chunks, and heartbeats must not wait for them.
             tokio::task::yield_now().await;
         }
-        Ok((cutter.progress.digest == *digest).then_some(cutter))
+        Ok((chunker.progress.digest == *digest).then_some(chunker))
     }
 
     /// Begins at the last known chunk boundary that is not after `chunks`.
-    fn begin_near(self: &Arc<Self>, chunks: u64) -> Cutter {
-        let cuts = self.cuts.lock();
-        let known = cuts.len().min(usize::try_from(chunks).unwrap_or(usize::MAX));
-        let nearest = known.checked_sub(1).and_then(|at| cuts.get(at)).cloned();
-        let progress = nearest.unwrap_or_else(|| Progress::begin(self.header.image()));
-        Cutter { snapshot_sender: self.clone(), progress, over: false }
+    fn chunker_at_nearest_known_chunk(self: &Arc<Self>, chunks: u64) -> SnapshotChunker {
+        let progress_by_chunk = self.progress_by_chunk.lock();
+        let known = progress_by_chunk.len().min(usize::try_from(chunks).unwrap_or(usize::MAX));
+        let nearest = known.checked_sub(1).and_then(|at| progress_by_chunk.get(at)).cloned();
+        let progress = nearest.unwrap_or_else(|| SnapshotProgress::new(self.header.snapshot_id()));
+        SnapshotChunker { snapshot_sender: self.clone(), progress, finished: false }
     }
 }
 
 /// Cuts a snapshot into parts, from some chunk on.
-pub(crate) struct Cutter {
+pub(crate) struct SnapshotChunker {
     snapshot_sender: Arc<SnapshotSender>,
-    progress: Progress,
-    over: bool,
+    progress: SnapshotProgress,
+    finished: bool,
 }
 
-impl Cutter {
+impl SnapshotChunker {
     /// The next part with its digest: the chunks, then the end, then `None`.
-    pub fn part(&mut self) -> Result<Option<(Vec<u8>, Digest)>, CutFailed> {
-        if self.over {
+    pub fn next_part(&mut self) -> Result<Option<(Vec<u8>, Digest)>, ChunkingFailed> {
+        if self.finished {
             return Ok(None);
         }
-        let chunk = self.chunk()?;
-        self.over = chunk.is_none();
-        Ok(Some(chunk.unwrap_or_else(|| self.progress.close())))
+        let chunk = self.next_chunk()?;
+        self.finished = chunk.is_none();
+        Ok(Some(chunk.unwrap_or_else(|| self.progress.encode_end())))
     }
 
     /// True if the last part was the end.
-    pub fn is_over(&self) -> bool {
-        self.over
+    pub fn is_finished(&self) -> bool {
+        self.finished
     }
 
-    fn chunk(&mut self) -> Result<Option<(Vec<u8>, Digest)>, CutFailed> {
-        let pairs = self.pairs().map_err(CutFailed::Disk)?;
+    fn next_chunk(&mut self) -> Result<Option<(Vec<u8>, Digest)>, ChunkingFailed> {
+        let pairs = self.next_chunk_pairs().map_err(ChunkingFailed::Disk)?;
         if pairs.is_empty() {
             return Ok(None);
         }
         let chunk = SnapshotChunk { number: self.progress.chunks, pairs };
-        let given = self.progress.give(chunk).map_err(|_: NotNext| CutFailed::TooLong)?;
-        let mut cuts = self.snapshot_sender.cuts.lock();
-        if cuts.len() as u64 + 1 == self.progress.chunks {
-            cuts.push(self.progress.clone());
+        let given = self.progress.encode_chunk(chunk).map_err(|_: SnapshotPartError| ChunkingFailed::TooLong)?;
+        let mut progress_by_chunk = self.snapshot_sender.progress_by_chunk.lock();
+        if progress_by_chunk.len() as u64 + 1 == self.progress.chunks {
+            progress_by_chunk.push(self.progress.clone());
         }
         Ok(Some(given))
     }
 
     /// The next pairs, as many as fit one chunk. A pair that is longer than a chunk gets one of its own.
-    fn pairs(&self) -> Result<Vec<ImagePair>, DiskFailed> {
+    fn next_chunk_pairs(&self) -> Result<Vec<SnapshotPair>, DiskFailed> {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
-        let mut place = self.progress.last.clone().unwrap_or((TABLES[0].0, Vec::new()));
+        let mut cursor = self.progress.last.clone().unwrap_or((TABLES[0].0, Vec::new()));
         loop {
-            let found = self.scan(&place)?;
+            let found = self.scan_after(&cursor)?;
             let Some((last, _)) = found.last() else {
-                let Some((next, _)) = TABLES.into_iter().find(|(table, _)| *table > place.0) else { return Ok(pairs) };
-                place = (next, Vec::new());
+                let Some((next, _)) = TABLES.into_iter().find(|(table, _)| *table > cursor.0) else { return Ok(pairs) };
+                cursor = (next, Vec::new());
                 continue;
             };
-            let next = (place.0, last.to_vec());
+            let next = (cursor.0, last.to_vec());
             for (key, value) in found {
-                if is_own(space_of(place.0), &key) {
+                if is_replica_local_key(table_to_space(cursor.0), &key) {
                     continue;
                 }
                 bytes += key.len() + value.len();
                 if bytes > self.snapshot_sender.chunk_bytes && !pairs.is_empty() {
                     return Ok(pairs);
                 }
-                pairs.push(ImagePair { table: place.0, key: key.to_vec(), value: value.to_vec() });
+                pairs.push(SnapshotPair { table: cursor.0, key: key.to_vec(), value: value.to_vec() });
             }
-            place = next;
+            cursor = next;
         }
     }
 
-    fn scan(&self, (table, after): &(ImageTable, Vec<u8>)) -> Result<Vec<claviger_env::disk::Pair>, DiskFailed> {
+    fn scan_after(
+        &self,
+        (table, after): &(SnapshotTable, Vec<u8>),
+    ) -> Result<Vec<claviger_env::disk::KeyValue>, DiskFailed> {
         let from = if after.is_empty() { Vec::new() } else { [&after[..], &[0]].concat() };
-        self.snapshot_sender.view.pin.scan(space_of(*table), &from, None, SCAN_PAIRS)
+        self.snapshot_sender.view.pinned_disk.scan(table_to_space(*table), &from, None, SCAN_PAIRS)
     }
 }

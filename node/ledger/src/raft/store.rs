@@ -1,20 +1,22 @@
 //! The state machine as openraft sees it. It applies entries and stores their effects in one durable batch. After that, in this order: the
 //! view changes, caches drop changed records, waiting callers wake.
 
-use super::log::{Log, entry_bytes};
-use super::snapshot::{Image, VerifiedSnapshot};
+use super::log::{RaftLog, entry_bytes};
+use super::snapshot::{ReceivedSnapshot, SnapshotContent};
 use super::snapshot_sender::SnapshotSender;
 use super::wire::{decode, encode};
 use super::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
-use crate::machine::{Applied, LoadFailed, Machine, Published, Seats, bound_to, state_in};
-use crate::metrics::Counts;
+use crate::machine::{
+    EntryEffects, LoadFailed, PublishedState, StateMachine, VoterSets, digest_bound_to_state, read_state_summary,
+};
+use crate::metrics::LedgerCounters;
 use crate::state_copy::{StateCopies, StateCopy};
-use crate::{Fatal, Halt, LedgerView, Observer, ProposeFailed, Revision};
+use crate::{AppliedPosition, FatalError, HaltHandle, LedgerEventObserver, LedgerView, ProposeFailed};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{NodeId, TxnId};
-use claviger_core::txn::Outcome;
+use claviger_core::txn::TxnOutcome;
 use claviger_core::{buggify, mutation};
-use claviger_env::disk::{Batch, Disk, DiskFailed, Reading, Space};
+use claviger_env::disk::{Batch, Disk, DiskFailed, DiskReader, Space};
 use claviger_env::{runtime, watch};
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
@@ -26,8 +28,8 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-const LAST: &[u8] = b"p/last";
-const MEMBERSHIP: &[u8] = b"p/membership";
+const LAST_APPLIED_KEY: &[u8] = b"p/last";
+const MEMBERSHIP_KEY: &[u8] = b"p/membership";
 /// Size of the digest that binds the position to a state.
 const BOUND_BYTES: usize = 32;
 /// Maximum number of entries that one disk batch applies.
@@ -37,45 +39,45 @@ const APPLY_BYTES_MAX: usize = 8 << 20;
 
 /// What the `Ledger` handle and the state machine share.
 pub(crate) struct SharedState {
-    pub machine: Mutex<Machine>,
+    pub machine: Mutex<StateMachine>,
     pub view: RwLock<LedgerView>,
-    pub revision: watch::Sender<Revision>,
-    pub waiters: Waiters,
-    pub observer: Arc<dyn Observer>,
-    pub halt: Halt,
-    pub counts: Counts,
+    pub applied_position: watch::Sender<AppliedPosition>,
+    pub waiters: OutcomeWaiters,
+    pub observer: Arc<dyn LedgerEventObserver>,
+    pub halt: HaltHandle,
+    pub counters: LedgerCounters,
     /// Which copy of the state is the current one.
-    pub banks: StateCopies,
+    pub state_copies: StateCopies,
     /// The snapshot that is being sent. Kept between two attempts, so that the second one can continue where the first was interrupted.
-    pub sending: Mutex<Option<Arc<SnapshotSender>>>,
-    pub told: Told,
+    pub outgoing_snapshot: Mutex<Option<Arc<SnapshotSender>>>,
+    pub announced_commit: AnnouncedCommit,
 }
 
 /// The furthest commit that this node, as a leader, has told others since its start. It is recorded before it is sent. So no node has applied
 /// an entry that is neither recorded here nor applied here.
 #[derive(Default)]
-pub(crate) struct Told(Mutex<Option<LogId>>);
+pub(crate) struct AnnouncedCommit(Mutex<Option<LogId>>);
 
-impl Told {
+impl AnnouncedCommit {
     /// Call this before the commit is sent.
-    pub fn note(&self, commit: Option<LogId>) {
-        let mut told = self.0.lock();
-        *told = (*told).max(commit);
+    pub fn record(&self, commit: Option<LogId>) {
+        let mut announced = self.0.lock();
+        *announced = (*announced).max(commit);
     }
 
-    pub fn last(&self) -> Option<LogId> {
+    pub fn latest(&self) -> Option<LogId> {
         *self.0.lock()
     }
 }
 
 /// Callers that wait for the outcome of a transaction.
 #[derive(Default)]
-pub(crate) struct Waiters(Mutex<BTreeMap<TxnId, Vec<oneshot::Sender<Settled>>>>);
+pub(crate) struct OutcomeWaiters(Mutex<BTreeMap<TxnId, Vec<oneshot::Sender<ProposalResult>>>>);
 
-pub(crate) type Settled = Result<Outcome, ProposeFailed>;
+pub(crate) type ProposalResult = Result<TxnOutcome, ProposeFailed>;
 
-impl Waiters {
-    pub fn wait(&self, id: TxnId) -> oneshot::Receiver<Settled> {
+impl OutcomeWaiters {
+    pub fn register(&self, id: TxnId) -> oneshot::Receiver<ProposalResult> {
         let (tx, rx) = oneshot::channel();
         let mut waiting = self.0.lock();
         let list = waiting.entry(id).or_default();
@@ -85,7 +87,7 @@ impl Waiters {
     }
 
     /// Removes the waiters of `id` that have given up.
-    pub fn sweep(&self, id: &TxnId) {
+    pub fn remove_closed(&self, id: &TxnId) {
         let mut waiting = self.0.lock();
         if waiting.get_mut(id).is_some_and(|list| {
             list.retain(|waiter| !waiter.is_closed());
@@ -96,149 +98,150 @@ impl Waiters {
     }
 
     /// Wakes all callers that wait for `id`.
-    pub fn tell(&self, id: &TxnId, settled: &Settled) {
+    pub fn notify(&self, id: &TxnId, result: &ProposalResult) {
         for waiter in self.0.lock().remove(id).into_iter().flatten() {
             // Fails if the caller gave up meanwhile, which does not matter.
-            let _ = waiter.send(settled.clone());
+            let _ = waiter.send(result.clone());
         }
     }
 
-    fn wake(&self, outcomes: Vec<(TxnId, Outcome)>) {
-        outcomes.into_iter().for_each(|(id, outcome)| self.tell(&id, &Ok(outcome)));
+    fn notify_all(&self, outcomes: Vec<(TxnId, TxnOutcome)>) {
+        outcomes.into_iter().for_each(|(id, outcome)| self.notify(&id, &Ok(outcome)));
     }
 
     /// All ids that have a waiter.
-    pub fn ids(&self) -> Vec<TxnId> {
+    pub fn awaited_txn_ids(&self) -> Vec<TxnId> {
         self.0.lock().keys().copied().collect()
     }
 }
 
 /// The state machine's position in Raft's log.
 #[derive(Clone, Default)]
-pub(crate) struct Position {
+pub(crate) struct StoredLogPosition {
     pub last: Option<LogId>,
     pub membership: StoredMembership,
 }
 
-impl Position {
+impl StoredLogPosition {
     /// Reads the position from a disk or a snapshot. Fails unless it was stored with the state there: with an older position, entries would be
     /// applied a second time.
-    pub fn read(reading: &dyn Reading) -> Result<Position, LoadFailed> {
+    pub fn read(disk_reader: &dyn DiskReader) -> Result<StoredLogPosition, LoadFailed> {
         let damaged = || LoadFailed::Damaged("the position in the log");
-        let read = |key| reading.read(Space::Machine, key);
-        let (last, membership, state) = match (read(LAST)?, read(MEMBERSHIP)?, state_in(reading)?) {
-            (None, None, None) => return Ok(Position::default()),
-            (Some(last), Some(membership), Some(state)) => (last, membership, state),
-            _ => return Err(damaged()),
-        };
+        let read = |key| disk_reader.read(Space::Machine, key);
+        let (last, membership, state) =
+            match (read(LAST_APPLIED_KEY)?, read(MEMBERSHIP_KEY)?, read_state_summary(disk_reader)?) {
+                (None, None, None) => return Ok(StoredLogPosition::default()),
+                (Some(last), Some(membership), Some(state)) => (last, membership, state),
+                _ => return Err(damaged()),
+            };
         let at = last.len().checked_sub(BOUND_BYTES).ok_or_else(damaged)?;
         let (last, bound) = (last.slice(..at), last.slice(at..));
-        if bound[..] != bound_to(&state, &[&last, &membership]).0 {
+        if bound[..] != digest_bound_to_state(&state, &[&last, &membership]).0 {
             return Err(damaged());
         }
         let last = Some(decode::<LogId>(last).map_err(|_| damaged())?);
-        Ok(Position { last, membership: decode::<StoredMembership>(membership).map_err(|_| damaged())? })
+        Ok(StoredLogPosition { last, membership: decode::<StoredMembership>(membership).map_err(|_| damaged())? })
     }
 
     /// Binds the position to the state with which it is stored.
     pub fn write(&self, state: &[u8], batch: &mut Batch) {
         let Some(last) = self.last.as_ref().map(encode) else { return };
         let membership = encode(&self.membership);
-        let bound = bound_to(state, &[&last, &membership]);
-        batch.put(Space::Machine, LAST, [&last[..], &bound.0].concat());
-        batch.put(Space::Machine, MEMBERSHIP, membership);
+        let bound = digest_bound_to_state(state, &[&last, &membership]);
+        batch.put(Space::Machine, LAST_APPLIED_KEY, [&last[..], &bound.0].concat());
+        batch.put(Space::Machine, MEMBERSHIP_KEY, membership);
     }
 
     /// True if a part of the position is stored at `key`.
-    pub fn lies_at(key: &[u8]) -> bool {
-        key == LAST || key == MEMBERSHIP
+    pub fn is_position_key(key: &[u8]) -> bool {
+        key == LAST_APPLIED_KEY || key == MEMBERSHIP_KEY
     }
 
     fn index(&self) -> u64 {
         self.last.map_or(0, |l| l.index)
     }
 
-    pub fn meta(&self) -> SnapshotMeta {
+    pub fn to_snapshot_meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone() }
     }
 }
 
-pub(crate) struct Store {
+pub(crate) struct StateMachineStore {
     disk: Arc<dyn Disk>,
-    log: Log,
+    log: RaftLog,
     shared_state: Arc<SharedState>,
-    position: Position,
+    position: StoredLogPosition,
     /// Maximum size of the keys and values in one snapshot chunk, in bytes.
     chunk_bytes: usize,
     /// The feature level with which the disk was marked since this start.
-    marked: FeatureLevel,
+    marked_level: FeatureLevel,
 }
 
 /// Entries that are applied but not yet durable.
 #[derive(Default)]
-struct Pending {
+struct PendingApply {
     writes: Batch,
-    applied: Applied,
+    applied: EntryEffects,
     responders: Vec<ApplyResponder<Types>>,
     entries: usize,
     bytes: usize,
 }
 
-impl Pending {
-    fn full(&self) -> bool {
+impl PendingApply {
+    fn is_full(&self) -> bool {
         self.entries >= APPLY_ENTRIES_MAX || self.bytes >= APPLY_BYTES_MAX || buggify!("an apply batch is closed early")
     }
 }
 
-impl Store {
+impl StateMachineStore {
     /// `machine` must have been loaded from this disk.
     pub fn open(
         disk: Arc<dyn Disk>,
-        log: Log,
-        machine: Machine,
-        observer: Arc<dyn Observer>,
-        halt: Halt,
+        log: RaftLog,
+        machine: StateMachine,
+        observer: Arc<dyn LedgerEventObserver>,
+        halt: HaltHandle,
         chunk_bytes: usize,
-    ) -> Result<Store, LoadFailed> {
-        let bank = StateCopy::current(&*disk)?;
-        let position = Position::read(&bank.of(disk.clone()))?;
+    ) -> Result<StateMachineStore, LoadFailed> {
+        let state_copy = StateCopy::current(&*disk)?;
+        let position = StoredLogPosition::read(&state_copy.reader(disk.clone()))?;
         let mut machine = machine;
-        machine.seat(seats(&position.membership));
+        machine.set_voter_sets(to_voter_sets(&position.membership));
         // Remember the loaded state, so that it can be compared with checkpoints and with other voters.
-        machine.close(position.index());
-        let view = show(&machine, position.index(), &*disk, bank, &halt);
-        let (revision, _) = watch::channel(view.revision());
+        machine.finish_entry(position.index());
+        let view = build_view(&machine, position.index(), &*disk, state_copy, &halt);
+        let (position_sender, _) = watch::channel(view.applied_position());
         let shared_state = SharedState {
             machine: Mutex::new(machine),
             view: RwLock::new(view),
-            revision,
-            waiters: Waiters::default(),
+            applied_position: position_sender,
+            waiters: OutcomeWaiters::default(),
             observer,
             halt,
-            counts: Counts::default(),
-            banks: StateCopies::new(bank),
-            sending: Mutex::default(),
-            told: Told::default(),
+            counters: LedgerCounters::default(),
+            state_copies: StateCopies::new(state_copy),
+            outgoing_snapshot: Mutex::default(),
+            announced_commit: AnnouncedCommit::default(),
         };
-        let store = Store {
+        let store = StateMachineStore {
             disk,
             log,
             shared_state: Arc::new(shared_state),
             position,
             chunk_bytes,
-            marked: FeatureLevel::FIRST,
+            marked_level: FeatureLevel::FIRST,
         };
-        store.tell_log();
+        store.report_applied_to_log();
         Ok(store)
     }
 
-    pub fn last(&self) -> Option<LogId> {
+    pub fn last_applied(&self) -> Option<LogId> {
         self.position.last
     }
 
-    fn tell_log(&self) {
+    fn report_applied_to_log(&self) {
         if let Some(last) = self.position.last {
-            self.log.applied(last);
+            self.log.set_applied(last);
         }
     }
 
@@ -246,11 +249,11 @@ impl Store {
         self.shared_state.clone()
     }
 
-    fn take(
+    fn apply_entry(
         &mut self,
         entry: Entry,
         responder: Option<ApplyResponder<Types>>,
-        pending: &mut Pending,
+        pending: &mut PendingApply,
     ) -> io::Result<()> {
         let index = entry.log_id.index;
         pending.entries += 1;
@@ -262,19 +265,19 @@ impl Store {
             EntryPayload::Blank => (),
             EntryPayload::Membership(m) => {
                 self.position.membership = StoredMembership::new(Some(entry.log_id), m);
-                machine.seat(seats(&self.position.membership));
+                machine.set_voter_sets(to_voter_sets(&self.position.membership));
             }
             EntryPayload::Normal(proposal) => {
-                let done = machine.apply(index, &proposal.0, &mut pending.writes).map_err(|diverged| {
-                    self.shared_state.halt.halt(Fatal::Diverged { index, checkpoint: diverged.index });
+                let result = machine.apply(index, &proposal.0, &mut pending.writes).map_err(|diverged| {
+                    self.shared_state.halt.halt(FatalError::Diverged { index, checkpoint: diverged.index });
                     io::Error::other("this replica's state is not what a checkpoint says")
                 })?;
                 let level = machine.feature_level();
                 if level > FeatureLevel::SUPPORTED {
-                    self.shared_state.halt.halt(Fatal::NewerRelease(level));
+                    self.shared_state.halt.halt(FatalError::NewerRelease(level));
                     return Err(io::Error::other("the cluster has a feature level that this release does not read"));
                 }
-                match done {
+                match result {
                     Ok(applied) => {
                         pending.applied.changed.extend(applied.changed);
                         pending.applied.outcomes.extend(applied.outcomes);
@@ -283,11 +286,11 @@ impl Store {
                 }
             }
         }
-        machine.close(index);
+        machine.finish_entry(index);
         Ok(())
     }
 
-    async fn settle(&mut self, mut pending: Pending) -> io::Result<()> {
+    async fn persist_and_publish(&mut self, mut pending: PendingApply) -> io::Result<()> {
         if pending.entries == 0 {
             return Ok(());
         }
@@ -295,72 +298,81 @@ impl Store {
             let machine = self.shared_state.machine.lock();
             (machine.store_state(&mut pending.writes), machine.feature_level())
         };
-        self.mark(level).await?;
+        self.mark_disk_feature_level(level).await?;
         self.position.write(&state, &mut pending.writes);
-        self.write(self.shared_state.banks.current().place(pending.writes)).await?;
-        self.tell_log();
-        self.let_go();
+        self.write(self.shared_state.state_copies.current().redirect_batch(pending.writes)).await?;
+        self.report_applied_to_log();
+        self.drop_outdated_outgoing_snapshot();
         let mut changed = pending.applied.changed;
         changed.sort_unstable();
         changed.dedup();
-        let revision = self.publish();
+        let applied_position = self.publish_view();
         if !changed.is_empty() {
-            self.shared_state.observer.applied(&changed, &revision);
+            self.shared_state.observer.on_records_changed(&changed, &applied_position);
         }
-        self.shared_state.revision.replace(revision);
-        self.shared_state.waiters.wake(pending.applied.outcomes);
+        self.shared_state.applied_position.replace(applied_position);
+        self.shared_state.waiters.notify_all(pending.applied.outcomes);
         pending.responders.into_iter().for_each(|responder| responder.send(()));
         Ok(())
     }
 
-    fn publish(&self) -> Revision {
-        let bank = self.shared_state.banks.current();
-        let view =
-            show(&self.shared_state.machine.lock(), self.position.index(), &*self.disk, bank, &self.shared_state.halt);
-        let revision = view.revision();
+    fn publish_view(&self) -> AppliedPosition {
+        let state_copy = self.shared_state.state_copies.current();
+        let view = build_view(
+            &self.shared_state.machine.lock(),
+            self.position.index(),
+            &*self.disk,
+            state_copy,
+            &self.shared_state.halt,
+        );
+        let applied_position = view.applied_position();
         *self.shared_state.view.write() = view;
-        revision
+        applied_position
     }
 
     async fn write(&self, writes: Batch) -> io::Result<()> {
-        self.disk.write(writes).await.map_err(|failed| self.failed(failed))
+        self.disk.write(writes).await.map_err(|failed| self.halt_on_disk_error(failed))
     }
 
     /// Marks the disk before anything of this feature level is written, so that no older release can open it any more.
-    async fn mark(&mut self, level: FeatureLevel) -> io::Result<()> {
-        if level > self.marked {
-            self.disk.mark_feature_level(level.0).await.map_err(|failed| self.failed(failed))?;
-            self.marked = level;
+    async fn mark_disk_feature_level(&mut self, level: FeatureLevel) -> io::Result<()> {
+        if level > self.marked_level {
+            self.disk.mark_feature_level(level.0).await.map_err(|failed| self.halt_on_disk_error(failed))?;
+            self.marked_level = level;
         }
         Ok(())
     }
 
-    fn failed(&self, failed: DiskFailed) -> io::Error {
-        let told = io::Error::other(failed.to_string());
-        self.shared_state.halt.halt(Fatal::Disk(failed));
-        told
+    fn halt_on_disk_error(&self, failed: DiskFailed) -> io::Error {
+        let error = io::Error::other(failed.to_string());
+        self.shared_state.halt.halt(FatalError::Disk(failed));
+        error
     }
 
     /// Makes the received snapshot the current state, with one small batch.
-    async fn install(&mut self, position: Position, proven: VerifiedSnapshot) -> io::Result<()> {
-        if self.log.closed() {
+    async fn install_verified_snapshot(
+        &mut self,
+        position: StoredLogPosition,
+        verified: ReceivedSnapshot,
+    ) -> io::Result<()> {
+        if self.log.is_closed() {
             return Err(io::Error::other("the founding is being abandoned"));
         }
-        let VerifiedSnapshot { mut machine, mut staging } = proven;
-        self.mark(machine.feature_level()).await?;
-        let (old, new) = (self.shared_state.banks.current(), self.shared_state.banks.current().next());
+        let ReceivedSnapshot { mut machine, mut staging } = verified;
+        self.mark_disk_feature_level(machine.feature_level()).await?;
+        let (old, new) = (self.shared_state.state_copies.current(), self.shared_state.state_copies.current().next());
         let mut writes = Batch::default();
-        let agreed = self.shared_state.machine.lock().soundness().agreed;
-        machine.seat(seats(&position.membership));
-        let state = machine.store_installed(position.index(), agreed, &mut writes);
+        let agreed = self.shared_state.machine.lock().verification().agreed;
+        machine.set_voter_sets(to_voter_sets(&position.membership));
+        let state = machine.store_snapshot_installed(position.index(), agreed, &mut writes);
         position.write(&state, &mut writes);
-        let mut writes = new.place(writes);
-        new.select(&mut writes);
-        staging.installed(&mut writes);
+        let mut writes = new.redirect_batch(writes);
+        new.make_current(&mut writes);
+        staging.clear_after_install(&mut writes);
         if let Some(last) = &position.last {
-            self.log.superseded(last, &mut writes);
+            self.log.add_purge_for_snapshot(last, &mut writes);
         }
-        machine.close(position.index());
+        machine.finish_entry(position.index());
         if mutation!(SnapshotNotSynced) {
             // Mutation: the write is queued, but not awaited.
             drop(self.disk.write(writes));
@@ -368,89 +380,100 @@ impl Store {
             self.write(writes).await?;
             // Only now, because the watermark must never claim more than what is durable.
             if let Some(last) = position.last {
-                self.log.covered(last);
+                self.log.set_covered_by_snapshot(last);
             }
         }
         tracing::info!(index = position.index(), "installed a snapshot");
-        self.shared_state.banks.switch(new);
-        self.empty(old);
+        self.shared_state.state_copies.set_current(new);
+        self.clear_copy_in_background(old);
         self.position = position;
-        self.tell_log();
+        self.report_applied_to_log();
         *self.shared_state.machine.lock() = machine;
-        let revision = self.publish();
-        self.shared_state.counts.snapshot_installed();
-        self.shared_state.observer.replaced(&revision);
-        self.shared_state.revision.replace(revision);
-        self.shared_state.waiters.wake(self.decided_meanwhile());
+        let applied_position = self.publish_view();
+        self.shared_state.counters.count_snapshot_installed();
+        self.shared_state.observer.on_snapshot_installed(&applied_position);
+        self.shared_state.applied_position.replace(applied_position);
+        self.shared_state.waiters.notify_all(self.awaited_outcomes_in_snapshot());
         Ok(())
     }
 
     /// Clears a copy of the state that is no longer in use, without waiting for it. If a crash leaves something, the next start or the next
     /// snapshot clears it. Pinned views keep their data.
-    fn empty(&self, bank: StateCopy) {
+    fn clear_copy_in_background(&self, state_copy: StateCopy) {
         let mut writes = Batch::default();
-        bank.clear(&mut writes);
+        state_copy.clear(&mut writes);
         let (written, halt) = (self.disk.write(writes), self.shared_state.halt.clone());
         runtime::spawn(async move {
             if let Err(failed) = written.await {
-                halt.halt(Fatal::Disk(failed));
+                halt.halt(FatalError::Disk(failed));
             }
         });
     }
 
     /// Outcomes that came with a snapshot, and for which a caller waits on this node.
-    fn decided_meanwhile(&self) -> Vec<(TxnId, Outcome)> {
+    fn awaited_outcomes_in_snapshot(&self) -> Vec<(TxnId, TxnOutcome)> {
         let machine = self.shared_state.machine.lock();
-        let ids = self.shared_state.waiters.ids().into_iter();
+        let ids = self.shared_state.waiters.awaited_txn_ids().into_iter();
         ids.filter_map(|id| Some((id, machine.outcome(&id)?.clone()))).collect()
     }
 
     /// The snapshot that is being sent, if the log still continues where it ends. Otherwise a new one, never older than the one that Raft
     /// remembers.
-    fn snapshot(&self) -> io::Result<Option<Snapshot>> {
-        let sending = self.shared_state.sending.lock().clone().filter(|snapshot_sender| self.follows(snapshot_sender));
+    fn current_snapshot(&self) -> io::Result<Option<Snapshot>> {
+        let sending = self
+            .shared_state
+            .outgoing_snapshot
+            .lock()
+            .clone()
+            .filter(|snapshot_sender| self.log_continues_after(snapshot_sender));
         let snapshot_sender = match sending {
             Some(snapshot_sender) => Some(snapshot_sender),
-            None => self.snapshot_sender()?.map(Arc::new),
+            None => self.new_snapshot_sender()?.map(Arc::new),
         };
         Ok(snapshot_sender.map(|snapshot_sender| Snapshot {
             meta: snapshot_sender.meta().clone(),
-            snapshot: Image::Own(snapshot_sender),
+            snapshot: SnapshotContent::Own(snapshot_sender),
         }))
     }
 
-    fn snapshot_sender(&self) -> io::Result<Option<SnapshotSender>> {
+    fn new_snapshot_sender(&self) -> io::Result<Option<SnapshotSender>> {
         let view = self.shared_state.view.read().0.clone();
-        SnapshotSender::take(view, self.position.meta(), self.chunk_bytes).map_err(|failed| {
+        SnapshotSender::from_view(view, self.position.to_snapshot_meta(), self.chunk_bytes).map_err(|failed| {
             self.shared_state.halt.halt(failed.into());
             io::Error::other("the state cannot be read")
         })
     }
 
-    fn follows(&self, snapshot_sender: &SnapshotSender) -> bool {
-        snapshot_sender.last() >= self.log.purged().as_ref()
+    fn log_continues_after(&self, snapshot_sender: &SnapshotSender) -> bool {
+        snapshot_sender.last_log_id() >= self.log.last_purged().as_ref()
     }
 
     /// Drops a snapshot after whose end the log was purged: it keeps old versions of the data on the disk.
-    fn let_go(&self) {
-        let sending = self.shared_state.sending.lock().clone();
-        if let Some(left) = sending.filter(|snapshot_sender| !self.follows(snapshot_sender)) {
-            self.shared_state.sending.lock().take_if(|snapshot_sender| Arc::ptr_eq(snapshot_sender, &left));
+    fn drop_outdated_outgoing_snapshot(&self) {
+        let sending = self.shared_state.outgoing_snapshot.lock().clone();
+        if let Some(left) = sending.filter(|snapshot_sender| !self.log_continues_after(snapshot_sender)) {
+            self.shared_state.outgoing_snapshot.lock().take_if(|snapshot_sender| Arc::ptr_eq(snapshot_sender, &left));
         }
     }
 }
 
-fn seats(membership: &StoredMembership) -> Seats {
+fn to_voter_sets(membership: &StoredMembership) -> VoterSets {
     let set = |ids: &BTreeSet<u64>| ids.iter().copied().map(NodeId).collect();
     membership.membership().get_joint_config().iter().map(set).collect()
 }
 
 /// A view of the state that is durable now.
-fn show(machine: &Machine, applied: u64, disk: &dyn Disk, bank: StateCopy, halt: &Halt) -> LedgerView {
-    LedgerView(Arc::new(Published {
-        place: machine.place(),
-        applied,
-        pin: Arc::new(bank.of(disk.pin())),
+fn build_view(
+    machine: &StateMachine,
+    applied_index: u64,
+    disk: &dyn Disk,
+    state_copy: StateCopy,
+    halt: &HaltHandle,
+) -> LedgerView {
+    LedgerView(Arc::new(PublishedState {
+        applied_state: machine.applied_state(),
+        applied_index,
+        pinned_disk: Arc::new(state_copy.reader(disk.pin_view())),
         index: machine.index().clone(),
         chain: machine.chain().clone(),
         feature_level: machine.feature_level(),
@@ -458,9 +481,9 @@ fn show(machine: &Machine, applied: u64, disk: &dyn Disk, bank: StateCopy, halt:
     }))
 }
 
-impl RaftStateMachine<Types> for Store {
-    type SnapshotData = Image;
-    type SnapshotBuilder = Builder;
+impl RaftStateMachine<Types> for StateMachineStore {
+    type SnapshotData = SnapshotContent;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.position.last, self.position.membership.clone()))
@@ -472,53 +495,53 @@ impl RaftStateMachine<Types> for Store {
     {
         let mut ready = entries.ready_chunks(APPLY_ENTRIES_MAX);
         while let Some(chunk) = ready.next().await {
-            let mut pending = Pending::default();
+            let mut pending = PendingApply::default();
             for item in chunk {
                 let (entry, responder) = item?;
-                self.take(entry, responder, &mut pending)?;
-                if pending.full() {
-                    self.settle(std::mem::take(&mut pending)).await?;
+                self.apply_entry(entry, responder, &mut pending)?;
+                if pending.is_full() {
+                    self.persist_and_publish(std::mem::take(&mut pending)).await?;
                 }
             }
-            self.settle(pending).await?;
+            self.persist_and_publish(pending).await?;
         }
         Ok(())
     }
 
     /// Before the cluster init there is nothing to take a snapshot of, and nothing is purged.
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
-        let founded = self.shared_state.machine.lock().chain().head().is_some();
-        if founded || force { Some(self.get_snapshot_builder().await) } else { None }
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
+        let initialized = self.shared_state.machine.lock().chain().head().is_some();
+        if initialized || force { Some(self.get_snapshot_builder().await) } else { None }
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder(Some(self.snapshot_sender()), self.shared_state())
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder(Some(self.new_snapshot_sender()), self.shared_state())
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Image) -> io::Result<()> {
-        let position = Position { last: meta.last_log_id, membership: meta.last_membership.clone() };
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: SnapshotContent) -> io::Result<()> {
+        let position = StoredLogPosition { last: meta.last_log_id, membership: meta.last_membership.clone() };
         match image {
-            Image::Proven(proven) => self.install(position, *proven).await,
-            Image::Own(_) => Err(io::Error::other("a node does not install its own state")),
+            SnapshotContent::Verified(proven) => self.install_verified_snapshot(position, *proven).await,
+            SnapshotContent::Own(_) => Err(io::Error::other("a node does not install its own state")),
         }
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        self.snapshot()
+        self.current_snapshot()
     }
 }
 
 /// Holds the view of which a snapshot was requested. Raft remembers only where it ends, because a new view costs nothing.
-pub(crate) struct Builder(Option<io::Result<Option<SnapshotSender>>>, Arc<SharedState>);
+pub(crate) struct SnapshotBuilder(Option<io::Result<Option<SnapshotSender>>>, Arc<SharedState>);
 
-impl RaftSnapshotBuilder<Types> for Builder {
-    type SnapshotData = Image;
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
+    type SnapshotData = SnapshotContent;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let snapshot_sender = self.0.take().transpose()?.flatten().map(Arc::new);
         let snapshot_sender = snapshot_sender.ok_or_else(|| io::Error::other("there is no founding yet"))?;
-        self.1.counts.snapshot_taken();
-        Ok(Snapshot { meta: snapshot_sender.meta().clone(), snapshot: Image::Own(snapshot_sender) })
+        self.1.counters.count_snapshot_taken();
+        Ok(Snapshot { meta: snapshot_sender.meta().clone(), snapshot: SnapshotContent::Own(snapshot_sender) })
     }
 }
 
@@ -526,20 +549,21 @@ impl RaftSnapshotBuilder<Types> for Builder {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use claviger_env::disk::Change;
+    use claviger_env::disk::DiskChange;
     use claviger_env::memory_disk::MemoryPairs;
 
     /// The content of the disk after a state without transactions was stored at each of these log indexes, one after the other.
-    fn stored(indexes: &[u64]) -> MemoryPairs {
+    fn disk_with_positions(indexes: &[u64]) -> MemoryPairs {
         let mut memory = MemoryPairs::default();
         for index in indexes {
             let leader = super::super::LeaderId { term: 1, node_id: 1 };
-            let position = Position { last: Some(LogId::new(leader, *index)), membership: StoredMembership::default() };
+            let position =
+                StoredLogPosition { last: Some(LogId::new(leader, *index)), membership: StoredMembership::default() };
             let mut writes = Batch::default();
             position.write(&[*index as u8], &mut writes);
             writes.put(Space::Machine, &b"a"[..], vec![*index as u8]);
             for change in writes.0 {
-                let Change::Put(space, key, value) = change else { panic!("nothing is deleted") };
+                let DiskChange::Put(space, key, value) = change else { panic!("nothing is deleted") };
                 memory.0.insert((space, key), value);
             }
         }
@@ -547,17 +571,17 @@ mod tests {
     }
 
     #[test]
-    fn a_position_is_read_with_the_state_that_it_was_stored_with_and_no_other() {
-        let (old, new) = (stored(&[7]), stored(&[7, 8]));
-        assert_eq!(Position::read(&new).ok().and_then(|read| read.last).map(|last| last.index), Some(8));
-        assert_eq!(Position::read(&MemoryPairs::default()).ok().map(|read| read.index()), Some(0));
-        for key in [LAST, MEMBERSHIP, b"a"] {
+    fn position_is_accepted_only_beside_the_state_it_was_stored_with() {
+        let (old, new) = (disk_with_positions(&[7]), disk_with_positions(&[7, 8]));
+        assert_eq!(StoredLogPosition::read(&new).ok().and_then(|read| read.last).map(|last| last.index), Some(8));
+        assert_eq!(StoredLogPosition::read(&MemoryPairs::default()).ok().map(|read| read.index()), Some(0));
+        for key in [LAST_APPLIED_KEY, MEMBERSHIP_KEY, b"a"] {
             let place = (Space::Machine, Bytes::from_static(key));
-            let mut spoilt = MemoryPairs(new.0.clone());
-            spoilt.0.remove(&place);
-            assert!(Position::read(&spoilt).is_err(), "without {key:?}");
-            spoilt.0.insert(place.clone(), old.0[&place].clone());
-            assert_eq!(Position::read(&spoilt).is_err(), key != MEMBERSHIP, "an older {key:?}");
+            let mut damaged = MemoryPairs(new.0.clone());
+            damaged.0.remove(&place);
+            assert!(StoredLogPosition::read(&damaged).is_err(), "without {key:?}");
+            damaged.0.insert(place.clone(), old.0[&place].clone());
+            assert_eq!(StoredLogPosition::read(&damaged).is_err(), key != MEMBERSHIP_KEY, "an older {key:?}");
         }
     }
 }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The message is not valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Unreadable;
+pub(crate) struct InvalidMessage;
 
 /// Highest log index that is accepted. No log grows that long.
 const INDEX_MAX: u64 = 1 << 62;
@@ -25,57 +25,57 @@ const APPEND_ENTRIES_MAX: usize = 4_096;
 const ENTRY_BYTES_MAX: usize = BATCH_BYTES_MAX + 4_096;
 
 /// A type that has a message as its counterpart.
-pub(crate) trait Wire: Sized {
+pub(crate) trait WireFormat: Sized {
     type Message;
     fn to_wire(&self) -> Self::Message;
-    fn from_wire(message: Self::Message) -> Result<Self, Unreadable>;
+    fn from_wire(message: Self::Message) -> Result<Self, InvalidMessage>;
 }
 
 /// Decodes a required field.
-pub(crate) fn need<T: Wire>(field: Option<T::Message>) -> Result<T, Unreadable> {
-    T::from_wire(field.ok_or(Unreadable)?)
+pub(crate) fn decode_required<T: WireFormat>(field: Option<T::Message>) -> Result<T, InvalidMessage> {
+    T::from_wire(field.ok_or(InvalidMessage)?)
 }
 
 /// Decodes an optional field.
-fn maybe<T: Wire>(field: Option<T::Message>) -> Result<Option<T>, Unreadable> {
+fn decode_optional<T: WireFormat>(field: Option<T::Message>) -> Result<Option<T>, InvalidMessage> {
     field.map(T::from_wire).transpose()
 }
 
-impl Wire for LeaderId {
+impl WireFormat for LeaderId {
     type Message = pb::RaftLeaderId;
     fn to_wire(&self) -> pb::RaftLeaderId {
         pb::RaftLeaderId { term: self.term, node: self.node_id }
     }
-    fn from_wire(m: pb::RaftLeaderId) -> Result<Self, Unreadable> {
+    fn from_wire(m: pb::RaftLeaderId) -> Result<Self, InvalidMessage> {
         Ok(LeaderId { term: m.term, node_id: m.node })
     }
 }
 
-impl Wire for Vote {
+impl WireFormat for Vote {
     type Message = pb::RaftVote;
     fn to_wire(&self) -> pb::RaftVote {
         pb::RaftVote { leader: Some(self.leader_id.to_wire()), committed: self.committed }
     }
-    fn from_wire(m: pb::RaftVote) -> Result<Self, Unreadable> {
-        Ok(Vote { leader_id: need(m.leader)?, committed: m.committed })
+    fn from_wire(m: pb::RaftVote) -> Result<Self, InvalidMessage> {
+        Ok(Vote { leader_id: decode_required(m.leader)?, committed: m.committed })
     }
 }
 
-impl Wire for LogId {
+impl WireFormat for LogId {
     type Message = pb::RaftLogId;
     fn to_wire(&self) -> pb::RaftLogId {
         pb::RaftLogId { leader: Some(self.leader_id.to_wire()), index: self.index }
     }
     /// The next index must be valid too, so that a hostile index cannot cause an overflow.
-    fn from_wire(m: pb::RaftLogId) -> Result<Self, Unreadable> {
+    fn from_wire(m: pb::RaftLogId) -> Result<Self, InvalidMessage> {
         if m.index > INDEX_MAX {
-            return Err(Unreadable);
+            return Err(InvalidMessage);
         }
-        Ok(RaftLogId { leader_id: need(m.leader)?, index: m.index })
+        Ok(RaftLogId { leader_id: decode_required(m.leader)?, index: m.index })
     }
 }
 
-impl Wire for Membership {
+impl WireFormat for Membership {
     type Message = pb::RaftMembership;
     fn to_wire(&self) -> pb::RaftMembership {
         let configurations = self.get_joint_config().iter();
@@ -85,32 +85,32 @@ impl Wire for Membership {
             nodes: self.nodes().map(|(id, _)| *id).collect(),
         }
     }
-    fn from_wire(m: pb::RaftMembership) -> Result<Self, Unreadable> {
+    fn from_wire(m: pb::RaftMembership) -> Result<Self, InvalidMessage> {
         let small = m.configurations.len() <= 2 && m.nodes.len() <= MEMBERS_MAX;
         if !small || m.configurations.iter().any(|c| c.voters.len() > MEMBERS_MAX) {
-            return Err(Unreadable);
+            return Err(InvalidMessage);
         }
         if m.configurations.is_empty() && m.nodes.is_empty() {
             return Ok(Membership::default());
         }
         let configurations = m.configurations.into_iter().map(|c| c.voters.into_iter().collect()).collect();
         let nodes: BTreeMap<u64, EmptyNode> = m.nodes.into_iter().map(|id| (id, EmptyNode {})).collect();
-        Membership::new(configurations, nodes).map_err(|_| Unreadable)
+        Membership::new(configurations, nodes).map_err(|_| InvalidMessage)
     }
 }
 
-impl Wire for StoredMembership {
+impl WireFormat for StoredMembership {
     type Message = pb::RaftStoredMembership;
     fn to_wire(&self) -> pb::RaftStoredMembership {
-        let log_id = self.log_id().as_ref().map(Wire::to_wire);
+        let log_id = self.log_id().as_ref().map(WireFormat::to_wire);
         pb::RaftStoredMembership { log_id, membership: Some(self.membership().to_wire()) }
     }
-    fn from_wire(m: pb::RaftStoredMembership) -> Result<Self, Unreadable> {
-        Ok(StoredMembership::new(maybe(m.log_id)?, need(m.membership)?))
+    fn from_wire(m: pb::RaftStoredMembership) -> Result<Self, InvalidMessage> {
+        Ok(StoredMembership::new(decode_optional(m.log_id)?, decode_required(m.membership)?))
     }
 }
 
-impl Wire for Entry {
+impl WireFormat for Entry {
     type Message = pb::RaftEntry;
     fn to_wire(&self) -> pb::RaftEntry {
         let payload = match &self.payload {
@@ -120,50 +120,50 @@ impl Wire for Entry {
         };
         pb::RaftEntry { log_id: Some(self.log_id.to_wire()), payload: Some(payload) }
     }
-    fn from_wire(m: pb::RaftEntry) -> Result<Self, Unreadable> {
-        let payload = match m.payload.ok_or(Unreadable)? {
+    fn from_wire(m: pb::RaftEntry) -> Result<Self, InvalidMessage> {
+        let payload = match m.payload.ok_or(InvalidMessage)? {
             raft_entry::Payload::Blank(pb::RaftBlank {}) => EntryPayload::Blank,
             raft_entry::Payload::Batch(bytes) if bytes.len() <= BATCH_BYTES_MAX => {
                 EntryPayload::Normal(Proposal(bytes))
             }
-            raft_entry::Payload::Batch(_) => return Err(Unreadable),
+            raft_entry::Payload::Batch(_) => return Err(InvalidMessage),
             raft_entry::Payload::Membership(m) => EntryPayload::Membership(Membership::from_wire(m)?),
         };
-        Ok(Entry { log_id: need(m.log_id)?, payload })
+        Ok(Entry { log_id: decode_required(m.log_id)?, payload })
     }
 }
 
-impl Wire for AppendEntriesRequest<Types> {
+impl WireFormat for AppendEntriesRequest<Types> {
     type Message = pb::RaftAppend;
     fn to_wire(&self) -> pb::RaftAppend {
         pb::RaftAppend {
             vote: Some(self.vote.to_wire()),
-            previous: self.prev_log_id.as_ref().map(Wire::to_wire),
-            entries: self.entries.iter().map(Wire::to_wire).collect(),
-            leader_commit: self.leader_commit.as_ref().map(Wire::to_wire),
+            previous: self.prev_log_id.as_ref().map(WireFormat::to_wire),
+            entries: self.entries.iter().map(WireFormat::to_wire).collect(),
+            leader_commit: self.leader_commit.as_ref().map(WireFormat::to_wire),
         }
     }
     /// The entries must follow `previous` without a gap. Their terms must neither decrease nor exceed the leader's: Raft itself checks only the
     /// last entry.
-    fn from_wire(m: pb::RaftAppend) -> Result<Self, Unreadable> {
+    fn from_wire(m: pb::RaftAppend) -> Result<Self, InvalidMessage> {
         if m.entries.len() > APPEND_ENTRIES_MAX {
-            return Err(Unreadable);
+            return Err(InvalidMessage);
         }
-        let prev_log_id: Option<LogId> = maybe(m.previous)?;
+        let prev_log_id: Option<LogId> = decode_optional(m.previous)?;
         let entries = m.entries.into_iter().map(Entry::from_wire).collect::<Result<Vec<_>, _>>()?;
         let first = prev_log_id.map_or(0, |p| p.index + 1);
-        let vote: Vote = need(m.vote)?;
+        let vote: Vote = decode_required(m.vote)?;
         let leaders =
             || prev_log_id.iter().chain(entries.iter().map(|entry: &Entry| &entry.log_id)).map(|id| id.leader_id);
         let in_order = leaders().is_sorted() && leaders().all(|leader| leader <= vote.leader_id);
         if !in_order || !entries.iter().zip(first..).all(|(entry, index)| entry.log_id.index == index) {
-            return Err(Unreadable);
+            return Err(InvalidMessage);
         }
-        Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: maybe(m.leader_commit)? })
+        Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: decode_optional(m.leader_commit)? })
     }
 }
 
-impl Wire for AppendEntriesResponse<Types> {
+impl WireFormat for AppendEntriesResponse<Types> {
     type Message = pb::RaftAppendReply;
     fn to_wire(&self) -> pb::RaftAppendReply {
         use raft_append_reply::Verdict;
@@ -175,59 +175,59 @@ impl Wire for AppendEntriesResponse<Types> {
         };
         pb::RaftAppendReply { verdict: verdict.into(), matched: matched.map(|l| l.to_wire()), vote, applied: None }
     }
-    fn from_wire(m: pb::RaftAppendReply) -> Result<Self, Unreadable> {
+    fn from_wire(m: pb::RaftAppendReply) -> Result<Self, InvalidMessage> {
         use raft_append_reply::Verdict;
         match m.verdict() {
             Verdict::Success => Ok(AppendEntriesResponse::Success),
-            Verdict::Partial => Ok(AppendEntriesResponse::PartialSuccess(maybe(m.matched)?)),
+            Verdict::Partial => Ok(AppendEntriesResponse::PartialSuccess(decode_optional(m.matched)?)),
             Verdict::Conflict => Ok(AppendEntriesResponse::Conflict),
-            Verdict::HigherVote => Ok(AppendEntriesResponse::HigherVote(need(m.vote)?)),
-            Verdict::Unspecified => Err(Unreadable),
+            Verdict::HigherVote => Ok(AppendEntriesResponse::HigherVote(decode_required(m.vote)?)),
+            Verdict::Unspecified => Err(InvalidMessage),
         }
     }
 }
 
-impl Wire for VoteRequest<Types> {
+impl WireFormat for VoteRequest<Types> {
     type Message = pb::RaftVoteRequest;
     fn to_wire(&self) -> pb::RaftVoteRequest {
-        let last = self.last_log_id.as_ref().map(Wire::to_wire);
+        let last = self.last_log_id.as_ref().map(WireFormat::to_wire);
         pb::RaftVoteRequest { vote: Some(self.vote.to_wire()), last, leadership_transfer: self.leadership_transfer }
     }
-    fn from_wire(m: pb::RaftVoteRequest) -> Result<Self, Unreadable> {
-        let mut request = VoteRequest::new(need(m.vote)?, maybe(m.last)?);
+    fn from_wire(m: pb::RaftVoteRequest) -> Result<Self, InvalidMessage> {
+        let mut request = VoteRequest::new(decode_required(m.vote)?, decode_optional(m.last)?);
         request.leadership_transfer = m.leadership_transfer;
         Ok(request)
     }
 }
 
-impl Wire for VoteResponse<Types> {
+impl WireFormat for VoteResponse<Types> {
     type Message = pb::RaftVoteReply;
     fn to_wire(&self) -> pb::RaftVoteReply {
-        let last = self.last_log_id.as_ref().map(Wire::to_wire);
+        let last = self.last_log_id.as_ref().map(WireFormat::to_wire);
         pb::RaftVoteReply { vote: Some(self.vote.to_wire()), granted: self.vote_granted, last }
     }
-    fn from_wire(m: pb::RaftVoteReply) -> Result<Self, Unreadable> {
-        let vote: Vote = need(m.vote)?;
-        Ok(VoteResponse { vote, vote_granted: m.granted, last_log_id: maybe(m.last)? })
+    fn from_wire(m: pb::RaftVoteReply) -> Result<Self, InvalidMessage> {
+        let vote: Vote = decode_required(m.vote)?;
+        Ok(VoteResponse { vote, vote_granted: m.granted, last_log_id: decode_optional(m.last)? })
     }
 }
 
-impl Wire for TransferLeaderRequest<Types> {
+impl WireFormat for TransferLeaderRequest<Types> {
     type Message = pb::RaftTransfer;
     fn to_wire(&self) -> pb::RaftTransfer {
         pb::RaftTransfer {
             from_leader: Some(self.from_leader().to_wire()),
             to: *self.to_node_id(),
-            last: self.last_log_id().map(Wire::to_wire),
+            last: self.last_log_id().map(WireFormat::to_wire),
         }
     }
-    fn from_wire(m: pb::RaftTransfer) -> Result<Self, Unreadable> {
-        Ok(TransferLeaderRequest::new(need(m.from_leader)?, m.to, maybe(m.last)?))
+    fn from_wire(m: pb::RaftTransfer) -> Result<Self, InvalidMessage> {
+        Ok(TransferLeaderRequest::new(decode_required(m.from_leader)?, m.to, decode_optional(m.last)?))
     }
 }
 
 /// Encodes a value for the disk.
-pub(crate) fn encode<T: Wire>(value: &T) -> Bytes
+pub(crate) fn encode<T: WireFormat>(value: &T) -> Bytes
 where
     T::Message: Message,
 {
@@ -235,35 +235,38 @@ where
 }
 
 /// Decodes what [`encode`] wrote.
-pub(crate) fn decode<T: Wire>(bytes: Bytes) -> Result<T, Unreadable>
+pub(crate) fn decode<T: WireFormat>(bytes: Bytes) -> Result<T, InvalidMessage>
 where
     T::Message: Message + Default,
 {
     if bytes.len() > ENTRY_BYTES_MAX {
-        return Err(Unreadable);
+        return Err(InvalidMessage);
     }
-    T::from_wire(T::Message::decode(bytes).map_err(|_| Unreadable)?)
+    T::from_wire(T::Message::decode(bytes).map_err(|_| InvalidMessage)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn id(term: u64, node_id: u64, index: u64) -> LogId {
+    fn log_id(term: u64, node_id: u64, index: u64) -> LogId {
         RaftLogId { leader_id: LeaderId { term, node_id }, index }
     }
 
     #[test]
-    fn an_append_is_read_as_written() {
+    fn append_request_survives_a_round_trip() {
         let members =
             Membership::new(vec![BTreeSet::from([1, 2, 3])], BTreeMap::from([1, 2, 3, 4].map(|n| (n, EmptyNode {}))));
         let request = AppendEntriesRequest::<Types> {
             vote: Vote::new_committed(3, 2),
-            prev_log_id: Some(id(2, 1, 6)),
+            prev_log_id: Some(log_id(2, 1, 6)),
             entries: vec![
-                Entry { log_id: id(3, 2, 7), payload: EntryPayload::Blank },
-                Entry { log_id: id(3, 2, 8), payload: EntryPayload::Normal(Proposal(Bytes::from_static(b"batch"))) },
-                Entry { log_id: id(3, 2, 9), payload: EntryPayload::Membership(members.unwrap()) },
+                Entry { log_id: log_id(3, 2, 7), payload: EntryPayload::Blank },
+                Entry {
+                    log_id: log_id(3, 2, 8),
+                    payload: EntryPayload::Normal(Proposal(Bytes::from_static(b"batch"))),
+                },
+                Entry { log_id: log_id(3, 2, 9), payload: EntryPayload::Membership(members.unwrap()) },
             ],
             leader_commit: None,
         };
@@ -272,12 +275,12 @@ mod tests {
     }
 
     #[test]
-    fn refuses_terms_that_fall_or_pass_their_leader() {
-        let entry = |term, index| Entry { log_id: id(term, 1, index), payload: EntryPayload::Blank };
+    fn refuses_entry_terms_that_decrease_or_exceed_the_leaders() {
+        let entry = |term, index| Entry { log_id: log_id(term, 1, index), payload: EntryPayload::Blank };
         let read = |terms: [u64; 2]| {
             let request = AppendEntriesRequest::<Types> {
                 vote: Vote::new_committed(5, 1),
-                prev_log_id: Some(id(3, 1, 4)),
+                prev_log_id: Some(log_id(3, 1, 4)),
                 entries: vec![entry(terms[0], 5), entry(terms[1], 6)],
                 leader_commit: None,
             };
@@ -291,10 +294,10 @@ mod tests {
 
     #[test]
     fn refuses_entries_with_a_hole() {
-        let entry = |index| Entry { log_id: id(1, 1, index), payload: EntryPayload::Blank };
+        let entry = |index| Entry { log_id: log_id(1, 1, index), payload: EntryPayload::Blank };
         let request = |entries| AppendEntriesRequest::<Types> {
             vote: Vote::new_committed(1, 1),
-            prev_log_id: Some(id(1, 1, 4)),
+            prev_log_id: Some(log_id(1, 1, 4)),
             entries,
             leader_commit: None,
         };
@@ -308,12 +311,12 @@ mod tests {
     }
 
     #[test]
-    fn refuses_an_index_that_nothing_can_follow() {
-        let entry = |index| Entry { log_id: id(1, 1, index), payload: EntryPayload::Blank };
+    fn refuses_a_log_index_that_could_overflow() {
+        let entry = |index| Entry { log_id: log_id(1, 1, index), payload: EntryPayload::Blank };
         let read = |previous, next| {
             let request = AppendEntriesRequest::<Types> {
                 vote: Vote::new_committed(1, 1),
-                prev_log_id: Some(id(1, 1, previous)),
+                prev_log_id: Some(log_id(1, 1, previous)),
                 entries: vec![entry(next)],
                 leader_commit: None,
             };

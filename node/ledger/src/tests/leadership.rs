@@ -1,29 +1,29 @@
 //! Three ledgers on a network that drops calls or is slow: who leads, and how long followers wait. The clock is simulated.
 
 use super::network::FAR_ROUND_TRIP;
-use super::parted::TestCluster;
-use super::{LIMIT, idle, simulate};
-use crate::Unavailable;
+use super::split_brain::LedgerTestCluster;
+use super::{LIMIT, empty_txn, run_with_paused_time};
+use crate::LedgerUnavailable;
 use claviger_env::runtime;
 use std::time::Duration;
 
 /// A cluster whose connections are steady, its leader, and its two followers.
-async fn settled_cluster() -> (TestCluster, u8, [u8; 2]) {
-    let cluster = TestCluster::founded().await;
+async fn start_stable_cluster() -> (LedgerTestCluster, u8, [u8; 2]) {
+    let cluster = LedgerTestCluster::start_initialized().await;
     runtime::sleep(LIMIT).await;
-    let leader = leader_at(&cluster, 1);
+    let leader = leader_seen_by(&cluster, 1);
     (cluster, leader, [leader % 3 + 1, (leader + 1) % 3 + 1])
 }
 
-fn leader_at(cluster: &TestCluster, node: u8) -> u8 {
+fn leader_seen_by(cluster: &LedgerTestCluster, node: u8) -> u8 {
     cluster.node(node).status().leader.unwrap().0 as u8
 }
 
 #[test]
 fn leader_that_cannot_be_called_transfers_the_lead() {
-    simulate(async {
-        let (cluster, leader, followers) = settled_cluster().await;
-        cluster.hub.dropped.lock().extend(followers.map(|follower| (follower, leader)));
+    run_with_paused_time(async {
+        let (cluster, leader, followers) = start_stable_cluster().await;
+        cluster.network.dropped.lock().extend(followers.map(|follower| (follower, leader)));
         for follower in followers {
             cluster.node(follower).read_index(Duration::from_millis(1_600)).await.unwrap();
         }
@@ -35,37 +35,37 @@ fn leader_that_cannot_be_called_transfers_the_lead() {
 
 #[test]
 fn leader_cut_from_one_follower_transfers_the_lead_to_the_other() {
-    simulate(async {
-        let (cluster, leader, [cut, bridge]) = settled_cluster().await;
-        cluster.hub.dropped.lock().extend([(cut, leader), (leader, cut)]);
+    run_with_paused_time(async {
+        let (cluster, leader, [cut, bridge]) = start_stable_cluster().await;
+        cluster.network.dropped.lock().extend([(cut, leader), (leader, cut)]);
         cluster.node(cut).read_index(Duration::from_secs(4)).await.unwrap();
         runtime::sleep(LIMIT * 12).await;
-        assert_eq!([1, 2, 3].map(|node| leader_at(&cluster, node)), [bridge; 3]);
+        assert_eq!([1, 2, 3].map(|node| leader_seen_by(&cluster, node)), [bridge; 3]);
     });
 }
 
 #[test]
 fn leader_stays_while_a_follower_leaves_and_returns() {
-    simulate(async {
-        let (cluster, leader, [away, _]) = settled_cluster().await;
+    run_with_paused_time(async {
+        let (cluster, leader, [away, _]) = start_stable_cluster().await;
         let term = cluster.node(leader).status().term;
         for away_ms in [700, 1_900, 2_600, 3_300, 20_100] {
-            cluster.hub.cut.lock().insert(away);
+            cluster.network.cut.lock().insert(away);
             runtime::sleep(Duration::from_millis(away_ms)).await;
-            cluster.hub.cut.lock().clear();
+            cluster.network.cut.lock().clear();
             runtime::sleep(LIMIT).await;
         }
-        assert_eq!((leader_at(&cluster, away), cluster.node(away).status().term), (leader, term));
+        assert_eq!((leader_seen_by(&cluster, away), cluster.node(away).status().term), (leader, term));
     });
 }
 
 #[test]
 fn change_at_a_follower_does_not_wait_for_a_silent_leader() {
-    simulate(async {
-        let (cluster, leader, followers) = settled_cluster().await;
-        cluster.hub.dropped.lock().extend(followers.iter().flat_map(|node| [(*node, leader), (leader, *node)]));
+    run_with_paused_time(async {
+        let (cluster, leader, followers) = start_stable_cluster().await;
+        cluster.network.dropped.lock().extend(followers.iter().flat_map(|node| [(*node, leader), (leader, *node)]));
         let began = runtime::now();
-        cluster.proposes(followers[0], idle(&cluster.node(followers[0]), 9)).await;
+        cluster.propose_via_node(followers[0], empty_txn(&cluster.node(followers[0]), 9)).await;
         let waited = runtime::now() - began;
         assert!(waited < Duration::from_millis(1_500), "{waited:?}");
     });
@@ -73,28 +73,31 @@ fn change_at_a_follower_does_not_wait_for_a_silent_leader() {
 
 #[test]
 fn follower_that_gets_no_entries_is_behind_before_the_deadline() {
-    simulate(async {
-        let (cluster, leader, [deaf, other]) = settled_cluster().await;
-        cluster.hub.dropped.lock().extend([(leader, deaf), (other, deaf)]);
-        cluster.proposes(leader, idle(&cluster.node(leader), 9)).await;
+    run_with_paused_time(async {
+        let (cluster, leader, [deaf, other]) = start_stable_cluster().await;
+        cluster.network.dropped.lock().extend([(leader, deaf), (other, deaf)]);
+        cluster.propose_via_node(leader, empty_txn(&cluster.node(leader), 9)).await;
         let (began, stall) = (runtime::now(), Duration::from_secs(1));
-        assert_eq!(cluster.node(deaf).barrier_led_within(stall, stall * 30).await, Err(Unavailable::Behind));
+        assert_eq!(
+            cluster.node(deaf).read_index_with_stall_limit(stall, stall * 30).await,
+            Err(LedgerUnavailable::Behind)
+        );
         assert!(runtime::now() - began < stall * 2);
     });
 }
 
 #[test]
 fn far_follower_reads_within_four_round_trips_of_a_transfer() {
-    simulate(async {
-        let (cluster, leader, [far, _]) = settled_cluster().await;
-        cluster.hub.far.lock().insert(far);
+    run_with_paused_time(async {
+        let (cluster, leader, [far, _]) = start_stable_cluster().await;
+        cluster.network.far.lock().insert(far);
         for id in 2..=250 {
-            cluster.proposes(leader, idle(&cluster.node(leader), id)).await;
+            cluster.propose_via_node(leader, empty_txn(&cluster.node(leader), id)).await;
         }
         // The far node has less of the log now, so the near one gets the lead.
         let began = runtime::now();
         cluster.node(leader).transfer_leader(LIMIT).await.unwrap();
-        assert_ne!(leader_at(&cluster, leader), far);
+        assert_ne!(leader_seen_by(&cluster, leader), far);
         cluster.node(far).read_index(LIMIT).await.unwrap();
         let waited = runtime::now() - began;
         assert!(waited <= FAR_ROUND_TRIP * 4, "{waited:?}");
@@ -103,12 +106,12 @@ fn far_follower_reads_within_four_round_trips_of_a_transfer() {
 
 #[test]
 fn lead_settles_when_the_fault_follows_the_leader() {
-    simulate(async {
-        let (cluster, leader, [cut, bridge]) = settled_cluster().await;
+    run_with_paused_time(async {
+        let (cluster, leader, [cut, bridge]) = start_stable_cluster().await;
         let term = cluster.node(leader).status().term;
         for _ in 0..600 {
-            let leader = leader_at(&cluster, bridge);
-            *cluster.hub.dropped.lock() = [(cut, leader), (leader, cut)].into();
+            let leader = leader_seen_by(&cluster, bridge);
+            *cluster.network.dropped.lock() = [(cut, leader), (leader, cut)].into();
             runtime::sleep(Duration::from_millis(200)).await;
         }
         assert_eq!(cluster.node(bridge).status().term - term, 2, "each of the two transfers the lead once");

@@ -1,116 +1,127 @@
 use super::*;
-use crate::tests::simulate;
+use crate::tests::run_with_paused_time;
 use claviger_core::name::NodeId;
 use claviger_env::memory_disk::MemoryDisk;
 
 const DISK: DiskId = DiskId([4; 16]);
 
-fn at(term: u64, index: u64) -> Reach {
+fn progress_at(term: u64, index: u64) -> LogProgress {
     let leader = Ballot { term, node: NodeId(1) };
-    (Some(leader), Some(Position { leader, index }))
+    (Some(leader), Some(WatermarkPosition { leader, index }))
 }
 
-async fn begun(disk: &Arc<MemoryDisk>) -> WatermarkWriter {
+async fn start_writer(disk: &Arc<MemoryDisk>) -> WatermarkWriter {
     let watermarks = WatermarkWriter::open(disk.clone()).unwrap();
-    let blank = watermarks.found().is_none();
-    let starts = watermarks.found().map_or(0, |mark| mark.incarnation);
-    let reach = watermarks.found().map_or((None, None), |mark| (mark.vote, mark.last));
-    watermarks.prepare(DISK, blank).await.unwrap();
-    watermarks.begin(starts + 1, reach).await.unwrap();
+    let blank = watermarks.last_before_start().is_none();
+    let starts = watermarks.last_before_start().map_or(0, |mark| mark.incarnation);
+    let reach = watermarks.last_before_start().map_or((None, None), |mark| (mark.vote, mark.last));
+    watermarks.prepare_file(DISK, blank).await.unwrap();
+    watermarks.record_start(starts + 1, reach).await.unwrap();
     watermarks
 }
 
-fn found(disk: &Arc<MemoryDisk>) -> Result<Option<DurableWatermark>, StartFailed> {
-    WatermarkWriter::open(disk.clone()).map(|watermarks| watermarks.found())
+fn read_last_watermark(disk: &Arc<MemoryDisk>) -> Result<Option<DurableWatermark>, StartFailed> {
+    WatermarkWriter::open(disk.clone()).map(|watermarks| watermarks.last_before_start())
 }
 
-fn bytes(disk: &MemoryDisk, name: &str) -> Option<Vec<u8>> {
+fn file_bytes(disk: &MemoryDisk, name: &str) -> Option<Vec<u8>> {
     disk.files.lock().get(name).map(|file| file.bytes.lock().clone())
 }
 
-fn put(disk: &MemoryDisk, name: &str, bytes: &[u8]) {
+fn overwrite_file(disk: &MemoryDisk, name: &str, bytes: &[u8]) {
     *disk.file(name).bytes.lock() = bytes.to_vec();
 }
 
 #[test]
-fn the_last_watermark_holds_also_when_it_is_lower() {
-    simulate(async {
+fn last_watermark_counts_even_if_it_is_lower() {
+    run_with_paused_time(async {
         let disk = Arc::<MemoryDisk>::default();
-        let watermarks = begun(&disk).await;
-        for reach in [at(1, 7), at(1, 9), at(1, 9), at(2, 8)] {
-            watermarks.record(Need::Now, || reach).await.unwrap();
+        let watermarks = start_writer(&disk).await;
+        for reach in [progress_at(1, 7), progress_at(1, 9), progress_at(1, 9), progress_at(2, 8)] {
+            watermarks.record_progress(WatermarkUrgency::Now, || reach).await.unwrap();
         }
-        let mark = found(&disk).unwrap().unwrap();
+        let mark = read_last_watermark(&disk).unwrap().unwrap();
         assert_eq!(
             ((mark.vote, mark.last), mark.incarnation, mark.number),
-            (at(2, 8), 1, 5),
+            (progress_at(2, 8), 1, 5),
             "the repeated one was not written"
         );
     });
 }
 
 #[test]
-fn a_torn_end_is_cut_and_damage_is_named() {
-    simulate(async {
+fn torn_last_watermark_is_dropped_and_other_damage_is_reported() {
+    run_with_paused_time(async {
         let disk = Arc::<MemoryDisk>::default();
-        let watermarks = begun(&disk).await;
+        let watermarks = start_writer(&disk).await;
         for index in 1..4 {
-            watermarks.record(Need::Now, || at(1, index)).await.unwrap();
+            watermarks.record_progress(WatermarkUrgency::Now, || progress_at(1, index)).await.unwrap();
         }
         drop(watermarks);
-        let whole = bytes(&disk, NAMES[0]).unwrap();
-        assert_eq!(whole.len(), 5 * MARK_BYTES);
-        for torn in 1..=MARK_BYTES {
-            put(&disk, NAMES[0], &whole[..whole.len() - torn]);
-            assert_eq!(found(&disk).unwrap().unwrap().last, at(1, 2).1, "{torn} bytes are not there");
+        let whole = file_bytes(&disk, FILE_NAMES[0]).unwrap();
+        assert_eq!(whole.len(), 5 * WATERMARK_BYTES);
+        for torn in 1..=WATERMARK_BYTES {
+            overwrite_file(&disk, FILE_NAMES[0], &whole[..whole.len() - torn]);
+            assert_eq!(
+                read_last_watermark(&disk).unwrap().unwrap().last,
+                progress_at(1, 2).1,
+                "{torn} bytes are not there"
+            );
         }
         for byte in 0..whole.len() {
             let flipped: Vec<u8> = whole.iter().enumerate().map(|(at, b)| b ^ u8::from(at == byte)).collect();
-            put(&disk, NAMES[0], &flipped);
-            let last = byte >= whole.len() - MARK_BYTES;
-            assert_eq!(found(&disk).is_ok(), last, "byte {byte}: only the last may have been torn");
+            overwrite_file(&disk, FILE_NAMES[0], &flipped);
+            let last = byte >= whole.len() - WATERMARK_BYTES;
+            assert_eq!(read_last_watermark(&disk).is_ok(), last, "byte {byte}: only the last may have been torn");
         }
-        put(&disk, NAMES[0], &whole[..whole.len() - 9]);
-        begun(&disk).await.record(Need::Now, || at(1, 3)).await.unwrap();
-        let mark = found(&disk).unwrap().unwrap();
-        assert_eq!((mark.last, mark.incarnation), (at(1, 3).1, 2), "it goes on behind what was cut");
+        overwrite_file(&disk, FILE_NAMES[0], &whole[..whole.len() - 9]);
+        start_writer(&disk).await.record_progress(WatermarkUrgency::Now, || progress_at(1, 3)).await.unwrap();
+        let mark = read_last_watermark(&disk).unwrap().unwrap();
+        assert_eq!((mark.last, mark.incarnation), (progress_at(1, 3).1, 2), "it goes on behind what was cut");
     });
 }
 
 #[test]
-fn a_node_that_starts_again_and_again_does_not_outgrow_its_file() {
-    simulate(async {
+fn repeated_starts_do_not_overflow_the_watermark_file() {
+    run_with_paused_time(async {
         let disk = Arc::<MemoryDisk>::default();
-        for starts in 1..=2 * FILE_BYTES_MAX / MARK_BYTES {
-            drop(begun(&disk).await);
-            assert_eq!(found(&disk).unwrap().unwrap().incarnation, starts as u64);
+        for starts in 1..=2 * FILE_BYTES_MAX / WATERMARK_BYTES {
+            drop(start_writer(&disk).await);
+            assert_eq!(read_last_watermark(&disk).unwrap().unwrap().incarnation, starts as u64);
         }
     });
 }
 
 #[test]
-fn marks_move_to_the_other_file_and_a_crash_on_the_way_loses_none() {
-    simulate(async {
+fn crash_during_file_rotation_loses_no_watermark() {
+    run_with_paused_time(async {
         let disk = Arc::<MemoryDisk>::default();
-        let watermarks = begun(&disk).await;
+        let watermarks = start_writer(&disk).await;
         let mut index = 0;
         let mut before = Vec::new();
-        while bytes(&disk, NAMES[1]).is_none() {
-            before = bytes(&disk, NAMES[0]).unwrap();
+        while file_bytes(&disk, FILE_NAMES[1]).is_none() {
+            before = file_bytes(&disk, FILE_NAMES[0]).unwrap();
             index += 1;
-            watermarks.record(Need::Now, || at(1, index)).await.unwrap();
+            watermarks.record_progress(WatermarkUrgency::Now, || progress_at(1, index)).await.unwrap();
         }
         drop(watermarks);
-        assert_eq!((before.len(), bytes(&disk, NAMES[0])), (FILE_BYTES_MAX, None), "the old file is gone");
-        let after = bytes(&disk, NAMES[1]).unwrap();
-        assert_eq!((after.len(), found(&disk).unwrap().unwrap().last), (MARK_BYTES, at(1, index).1));
-        for written in 0..=MARK_BYTES {
-            put(&disk, NAMES[0], &before);
-            put(&disk, NAMES[1], &after[..written]);
-            let expected = if written == MARK_BYTES { index } else { index - 1 };
-            assert_eq!(found(&disk).unwrap().unwrap().last, at(1, expected).1, "{written} bytes of the first mark");
-            drop(begun(&disk).await);
-            assert_eq!(disk.files().unwrap().len(), 1);
+        assert_eq!((before.len(), file_bytes(&disk, FILE_NAMES[0])), (FILE_BYTES_MAX, None), "the old file is gone");
+        let after = file_bytes(&disk, FILE_NAMES[1]).unwrap();
+        assert_eq!(
+            (after.len(), read_last_watermark(&disk).unwrap().unwrap().last),
+            (WATERMARK_BYTES, progress_at(1, index).1)
+        );
+        for written in 0..=WATERMARK_BYTES {
+            overwrite_file(&disk, FILE_NAMES[0], &before);
+            overwrite_file(&disk, FILE_NAMES[1], &after[..written]);
+            let expected = if written == WATERMARK_BYTES { index } else { index - 1 };
+            assert_eq!(
+                read_last_watermark(&disk).unwrap().unwrap().last,
+                progress_at(1, expected).1,
+                "{written} bytes of the first mark"
+            );
+            drop(start_writer(&disk).await);
+            assert_eq!(disk.list_files().unwrap().len(), 1);
             disk.files.lock().clear();
         }
     });

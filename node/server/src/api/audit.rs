@@ -1,7 +1,7 @@
 //! The audit log of the node that is asked: `claviger.v1.Audit`.
 
-use super::{GrpcApi, Reply, convert, status, stream};
-use crate::audit::Tail;
+use super::{GrpcApi, GrpcResult, convert, status, stream};
+use crate::audit::AuditTailState;
 use claviger_core::policy::Operation;
 use claviger_proto::v1::{self, audit_server::Audit};
 use futures_util::StreamExt;
@@ -9,31 +9,32 @@ use futures_util::stream::iter;
 use std::pin::Pin;
 use tonic::{Request, Status, async_trait};
 
-type Pages = Pin<Box<dyn futures_util::Stream<Item = Result<v1::TailAuditResponse, Status>> + Send>>;
+type AuditRecordStream = Pin<Box<dyn futures_util::Stream<Item = Result<v1::TailAuditResponse, Status>> + Send>>;
 
 #[async_trait]
 impl Audit for GrpcApi {
-    type TailAuditStream = Pages;
+    type TailAuditStream = AuditRecordStream;
 
-    async fn tail_audit(&self, request: Request<v1::TailAuditRequest>) -> Reply<Pages> {
-        let (ctx, req) = self.admit(request, Operation::TailAudit);
-        let answer = async { self.audit.tail_audit(ctx.known()?, convert::tail_audit(req)?).await }.await;
+    async fn tail_audit(&self, request: Request<v1::TailAuditRequest>) -> GrpcResult<AuditRecordStream> {
+        let (ctx, req) = self.begin_request(request, Operation::TailAudit);
+        let answer = async { self.audit.tail_audit(ctx.authenticated()?, convert::parse_tail_audit(req)?).await }.await;
         let audit = self.audit.clone();
-        let pages = |mut tail: Tail| -> Pages {
-            let end = iter(tail.searched.take().map(|searched| Ok(convert::searched_out(searched))));
-            let pages = stream::pages(audit, tail).map(|page| page.map(convert::page_out).map_err(status::of));
-            Box::pin(pages.chain(end))
+        let to_stream = |mut tail: AuditTailState| -> AuditRecordStream {
+            let end = iter(tail.search_progress.take().map(|progress| Ok(convert::search_progress_response(progress))));
+            let records = stream::audit_records(audit, tail)
+                .map(|record| record.map(convert::audit_record_response).map_err(status::from_error));
+            Box::pin(records.chain(end))
         };
-        self.close(ctx, answer.map(pages)).await
+        self.finish_request(ctx, answer.map(to_stream)).await
     }
 
-    async fn get_audit_head(&self, request: Request<v1::GetAuditHeadRequest>) -> Reply<v1::GetAuditHeadResponse> {
-        let (ctx, req) = self.admit(request, Operation::GetAuditHead);
+    async fn get_audit_head(&self, request: Request<v1::GetAuditHeadRequest>) -> GrpcResult<v1::GetAuditHeadResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::GetAuditHead);
         let answer = async {
-            let head = self.audit.get_audit_head(ctx.known()?, convert::get_audit_head(req)?).await;
-            head.map(convert::get_audit_head_done)
+            let head = self.audit.get_audit_head(ctx.authenticated()?, convert::parse_get_audit_head(req)?).await;
+            head.map(convert::get_audit_head_response)
         };
         let answer = answer.await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 }

@@ -1,99 +1,112 @@
 //! The cluster as its operator sees it: `claviger.v1.Cluster`.
 
-use super::{GrpcApi, Reply, convert, status, stream};
+use super::{GrpcApi, GrpcResult, convert, status, stream};
 use claviger_core::policy::Operation;
 use claviger_proto::v1::{self, cluster_server::Cluster};
 use futures_util::StreamExt;
 use std::pin::Pin;
 use tonic::{Request, Status, Streaming, async_trait};
 
-type Pieces = Pin<Box<dyn futures_util::Stream<Item = Result<v1::SaveSnapshotResponse, Status>> + Send>>;
+type SnapshotStream = Pin<Box<dyn futures_util::Stream<Item = Result<v1::SaveSnapshotResponse, Status>> + Send>>;
 
 #[async_trait]
 impl Cluster for GrpcApi {
-    type SaveSnapshotStream = Pieces;
+    type SaveSnapshotStream = SnapshotStream;
 
-    async fn save_snapshot(&self, request: Request<v1::SaveSnapshotRequest>) -> Reply<Pieces> {
-        let (ctx, req) = self.admit(request, Operation::SaveSnapshot);
-        let answer = async { self.service.save_snapshot(ctx.known()?, convert::save_snapshot(req)?).await }.await;
-        let pieces = |cut| -> Pieces {
-            Box::pin(stream::file(cut).map(|piece| piece.map(convert::snapshot_piece).map_err(status::of)))
+    async fn save_snapshot(&self, request: Request<v1::SaveSnapshotRequest>) -> GrpcResult<SnapshotStream> {
+        let (ctx, req) = self.begin_request(request, Operation::SaveSnapshot);
+        let answer =
+            async { self.service.save_snapshot(ctx.authenticated()?, convert::parse_save_snapshot(req)?).await }.await;
+        let to_stream = |file| -> SnapshotStream {
+            Box::pin(
+                stream::snapshot_pieces(file)
+                    .map(|piece| piece.map(convert::save_snapshot_response).map_err(status::from_error)),
+            )
         };
-        self.close(ctx, answer.map(pieces)).await
+        self.finish_request(ctx, answer.map(to_stream)).await
     }
 
     async fn restore_snapshot(
         &self,
         request: Request<Streaming<v1::RestoreSnapshotRequest>>,
-    ) -> Reply<v1::RestoreSnapshotResponse> {
-        let (ctx, frames) = self.admit_stream(request, Operation::RestoreSnapshot);
-        let answer = async { self.unsealer.restore_snapshot(ctx.known()?, stream::restoring(frames)).await }.await;
-        self.close(ctx, answer.map(convert::restore_snapshot_done)).await
+    ) -> GrpcResult<v1::RestoreSnapshotResponse> {
+        let (ctx, frames) = self.begin_stream_request(request, Operation::RestoreSnapshot);
+        let answer = async {
+            self.unsealer.restore_snapshot(ctx.authenticated()?, stream::restore_snapshot_input(frames)).await
+        }
+        .await;
+        self.finish_request(ctx, answer.map(convert::restore_snapshot_response)).await
     }
 
     async fn get_cluster_status(
         &self,
         request: Request<v1::GetClusterStatusRequest>,
-    ) -> Reply<v1::GetClusterStatusResponse> {
-        let (ctx, req) = self.admit(request, Operation::GetClusterStatus);
+    ) -> GrpcResult<v1::GetClusterStatusResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::GetClusterStatus);
         let answer = async {
             self.membership
-                .get_cluster_status(ctx.known()?, convert::get_cluster_status(req)?)
+                .get_cluster_status(ctx.authenticated()?, convert::parse_get_cluster_status(req)?)
                 .await
-                .map(convert::get_cluster_status_done)
+                .map(convert::get_cluster_status_response)
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 
-    async fn transfer_leader(&self, request: Request<v1::TransferLeaderRequest>) -> Reply<v1::TransferLeaderResponse> {
-        let (ctx, req) = self.admit(request, Operation::TransferLeader);
+    async fn transfer_leader(
+        &self,
+        request: Request<v1::TransferLeaderRequest>,
+    ) -> GrpcResult<v1::TransferLeaderResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::TransferLeader);
         let answer = async {
             self.membership
-                .transfer_leader(ctx.known()?, convert::transfer_leader(req)?)
+                .transfer_leader(ctx.authenticated()?, convert::parse_transfer_leader(req)?)
                 .await
-                .map(convert::transfer_leader_done)
+                .map(convert::transfer_leader_response)
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 
     async fn create_join_ticket(
         &self,
         request: Request<v1::CreateJoinTicketRequest>,
-    ) -> Reply<v1::CreateJoinTicketResponse> {
-        let (ctx, req) = self.admit(request, Operation::CreateJoinTicket);
+    ) -> GrpcResult<v1::CreateJoinTicketResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::CreateJoinTicket);
         let answer = async {
             self.membership
-                .create_join_ticket(ctx.known()?, convert::create_join_ticket(req)?)
+                .create_join_ticket(ctx.authenticated()?, convert::parse_create_join_ticket(req)?)
                 .await
-                .map(convert::create_join_ticket_done)
+                .map(convert::create_join_ticket_response)
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 
-    async fn set_member_role(&self, request: Request<v1::SetMemberRoleRequest>) -> Reply<v1::SetMemberRoleResponse> {
-        let (ctx, req) = self.admit(request, Operation::SetMemberRole);
+    async fn set_member_role(
+        &self,
+        request: Request<v1::SetMemberRoleRequest>,
+    ) -> GrpcResult<v1::SetMemberRoleResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::SetMemberRole);
         let answer = async {
             self.membership
-                .set_member_role(ctx.known()?, convert::set_member_role(req)?)
+                .set_member_role(ctx.authenticated()?, convert::parse_set_member_role(req)?)
                 .await
-                .map(convert::set_member_role_done)
+                .map(convert::set_member_role_response)
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 
-    async fn retire_member(&self, request: Request<v1::RetireMemberRequest>) -> Reply<v1::RetireMemberResponse> {
-        let (ctx, req) = self.admit(request, Operation::RetireMember);
+    async fn retire_member(&self, request: Request<v1::RetireMemberRequest>) -> GrpcResult<v1::RetireMemberResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::RetireMember);
         let answer = async {
             self.unsealer
-                .retire_member(ctx.known()?, convert::retire_member(req)?)
+                .retire_member(ctx.authenticated()?, convert::parse_retire_member(req)?)
                 .await
-                .map(convert::retire_member_done)
+                .map(convert::retire_member_response)
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 }

@@ -1,6 +1,6 @@
 //! What the listener knows of a connection. Its accept loop adds this to every request.
 
-use super::unread::Unread;
+use super::send_tracker::SendTracker;
 use crate::authorizer;
 use claviger_core::name::Digest;
 use claviger_core::policy::{Caller, Unauthenticated};
@@ -8,26 +8,26 @@ use std::sync::Arc;
 
 /// The client of a connection, authenticated once. Its rights are checked for every request.
 #[derive(Clone, Debug)]
-pub struct Connection {
+pub struct ClientConnection {
     caller: Result<Caller, Unauthenticated>,
-    unread: Arc<Unread>,
+    send_tracker: Arc<SendTracker>,
 }
 
-impl Connection {
+impl ClientConnection {
     /// `leaf_der`: the leaf certificate in DER whose key the client proved in the TLS handshake. None if the listener
     /// does not ask for certificates.
-    pub fn of(leaf_der: Option<&[u8]>) -> Self {
-        Connection { caller: authorizer::authenticate(leaf_der), unread: Arc::default() }
+    pub fn from_certificate(leaf_der: Option<&[u8]>) -> Self {
+        ClientConnection { caller: authorizer::authenticate(leaf_der), send_tracker: Arc::default() }
     }
 
     /// SHA-256 of the client's public key. All zeros for clients that are not authenticated.
-    pub fn key(&self) -> Digest {
+    pub fn key_hash(&self) -> Digest {
         self.caller.as_ref().map_or(Digest([0; 32]), |caller| Digest(caller.key_hash().0))
     }
 
     /// Tracks the responses that the client has not read yet.
-    pub fn unread(&self) -> &Arc<Unread> {
-        &self.unread
+    pub fn send_tracker(&self) -> &Arc<SendTracker> {
+        &self.send_tracker
     }
 
     pub(crate) fn caller(&self) -> Result<Caller, Unauthenticated> {
@@ -35,8 +35,8 @@ impl Connection {
     }
 }
 
-impl Default for Connection {
+impl Default for ClientConnection {
     fn default() -> Self {
-        Connection::of(None)
+        ClientConnection::from_certificate(None)
     }
 }

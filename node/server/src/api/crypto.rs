@@ -1,203 +1,231 @@
 //! Encryption and decryption: `claviger.v1.Crypto`.
 
-use super::{GrpcApi, Reply, convert, status, stream};
-use crate::service::Chunks;
+use super::{GrpcApi, GrpcResult, convert, status, stream};
+use crate::service::ChunkStream;
 use claviger_core::policy::Operation;
 use claviger_proto::v1::{self, crypto_server::Crypto};
 use futures_util::StreamExt;
 use std::pin::Pin;
 use tonic::{Request, Status, Streaming, async_trait};
 
-type Stream<T> = Pin<Box<dyn futures_util::Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn futures_util::Stream<Item = Result<T, Status>> + Send>>;
 
 #[async_trait]
 impl Crypto for GrpcApi {
-    type PipelineStream = Stream<v1::PipelineResponse>;
-    type EncryptStreamStream = Stream<v1::EncryptStreamResponse>;
-    type DecryptStreamStream = Stream<v1::DecryptStreamResponse>;
+    type PipelineStream = ResponseStream<v1::PipelineResponse>;
+    type EncryptStreamStream = ResponseStream<v1::EncryptStreamResponse>;
+    type DecryptStreamStream = ResponseStream<v1::DecryptStreamResponse>;
 
-    async fn encrypt(&self, request: Request<v1::EncryptRequest>) -> Reply<v1::EncryptResponse> {
-        let (ctx, req) = self.admit(request, Operation::Encrypt);
-        let answer =
-            async { self.service.encrypt(ctx.known()?, convert::encrypt(req)?).await.map(convert::encrypt_done) }.await;
-        self.close(ctx, answer).await
-    }
-
-    async fn decrypt(&self, request: Request<v1::DecryptRequest>) -> Reply<v1::DecryptResponse> {
-        let (ctx, req) = self.admit(request, Operation::Decrypt);
-        let answer =
-            async { self.service.decrypt(ctx.known()?, convert::decrypt(req)?).await.map(convert::decrypt_done) }.await;
-        self.close(ctx, answer).await
-    }
-
-    async fn re_encrypt(&self, request: Request<v1::ReEncryptRequest>) -> Reply<v1::ReEncryptResponse> {
-        let (ctx, req) = self.admit(request, Operation::ReEncrypt);
-        let answer = async {
-            self.service.re_encrypt(ctx.known()?, convert::re_encrypt(req)?).await.map(convert::re_encrypt_done)
-        }
-        .await;
-        self.close(ctx, answer).await
-    }
-
-    async fn batch_encrypt(&self, request: Request<v1::BatchEncryptRequest>) -> Reply<v1::BatchEncryptResponse> {
-        let (ctx, req) = self.admit(request, Operation::BatchEncrypt);
+    async fn encrypt(&self, request: Request<v1::EncryptRequest>) -> GrpcResult<v1::EncryptResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::Encrypt);
         let answer = async {
             self.service
-                .batch_encrypt(ctx.known()?, convert::batch_encrypt(req)?)
+                .encrypt(ctx.authenticated()?, convert::parse_encrypt(req)?)
                 .await
-                .map(convert::batch_encrypt_done)
+                .map(convert::encrypt_response)
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 
-    async fn batch_decrypt(&self, request: Request<v1::BatchDecryptRequest>) -> Reply<v1::BatchDecryptResponse> {
-        let (ctx, req) = self.admit(request, Operation::BatchDecrypt);
+    async fn decrypt(&self, request: Request<v1::DecryptRequest>) -> GrpcResult<v1::DecryptResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::Decrypt);
         let answer = async {
             self.service
-                .batch_decrypt(ctx.known()?, convert::batch_decrypt(req)?)
+                .decrypt(ctx.authenticated()?, convert::parse_decrypt(req)?)
                 .await
-                .map(convert::batch_decrypt_done)
+                .map(convert::decrypt_response)
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 
-    async fn batch_re_encrypt(&self, request: Request<v1::BatchReEncryptRequest>) -> Reply<v1::BatchReEncryptResponse> {
-        let (ctx, req) = self.admit(request, Operation::BatchReEncrypt);
+    async fn re_encrypt(&self, request: Request<v1::ReEncryptRequest>) -> GrpcResult<v1::ReEncryptResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::ReEncrypt);
         let answer = async {
             self.service
-                .batch_re_encrypt(ctx.known()?, convert::batch_re_encrypt(req)?)
+                .re_encrypt(ctx.authenticated()?, convert::parse_re_encrypt(req)?)
                 .await
-                .map(convert::batch_re_encrypt_done)
+                .map(convert::re_encrypt_response)
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 
-    async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> Reply<Self::PipelineStream> {
-        let (ctx, frames) = self.admit_stream(request, Operation::Pipeline);
-        let answer = async { self.service.open_pipeline(ctx.known()?, ()).await }.await;
+    async fn batch_encrypt(&self, request: Request<v1::BatchEncryptRequest>) -> GrpcResult<v1::BatchEncryptResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::BatchEncrypt);
+        let answer = async {
+            self.service
+                .batch_encrypt(ctx.authenticated()?, convert::parse_batch_encrypt(req)?)
+                .await
+                .map(convert::batch_encrypt_response)
+        }
+        .await;
+        self.finish_request(ctx, answer).await
+    }
+
+    async fn batch_decrypt(&self, request: Request<v1::BatchDecryptRequest>) -> GrpcResult<v1::BatchDecryptResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::BatchDecrypt);
+        let answer = async {
+            self.service
+                .batch_decrypt(ctx.authenticated()?, convert::parse_batch_decrypt(req)?)
+                .await
+                .map(convert::batch_decrypt_response)
+        }
+        .await;
+        self.finish_request(ctx, answer).await
+    }
+
+    async fn batch_re_encrypt(
+        &self,
+        request: Request<v1::BatchReEncryptRequest>,
+    ) -> GrpcResult<v1::BatchReEncryptResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::BatchReEncrypt);
+        let answer = async {
+            self.service
+                .batch_re_encrypt(ctx.authenticated()?, convert::parse_batch_re_encrypt(req)?)
+                .await
+                .map(convert::batch_re_encrypt_response)
+        }
+        .await;
+        self.finish_request(ctx, answer).await
+    }
+
+    async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> GrpcResult<Self::PipelineStream> {
+        let (ctx, frames) = self.begin_stream_request(request, Operation::Pipeline);
+        let answer = async { self.service.open_pipeline(ctx.authenticated()?, ()).await }.await;
         let answers = |pipeline| -> Self::PipelineStream {
-            let answers = self.service.pipeline(pipeline, stream::items(frames));
-            Box::pin(answers.map(|answer| answer.map(convert::pipeline_answer).map_err(status::of)))
+            let answers = self.service.run_pipeline(pipeline, stream::pipeline_items(frames));
+            Box::pin(answers.map(|answer| answer.map(convert::pipeline_response).map_err(status::from_error)))
         };
-        self.close(ctx, answer.map(answers)).await
+        self.finish_request(ctx, answer.map(answers)).await
     }
 
     async fn encrypt_stream(
         &self,
         request: Request<Streaming<v1::EncryptStreamRequest>>,
-    ) -> Reply<Self::EncryptStreamStream> {
-        let (ctx, frames) = self.admit_stream(request, Operation::EncryptStream);
-        let answer = async { self.service.open_chunks(ctx.known()?, stream::sealing(frames)).await }.await;
-        let answers = |chunks: Chunks<_, _>| -> Self::EncryptStreamStream {
-            let started = convert::sealing_started(chunks.header(), chunks.revision());
-            Box::pin(stream::answers(started, chunks.answers(), convert::sealed_chunk))
+    ) -> GrpcResult<Self::EncryptStreamStream> {
+        let (ctx, frames) = self.begin_stream_request(request, Operation::EncryptStream);
+        let answer =
+            async { self.service.open_chunk_stream(ctx.authenticated()?, stream::encrypt_stream_input(frames)).await }
+                .await;
+        let answers = |chunks: ChunkStream<_, _>| -> Self::EncryptStreamStream {
+            let started = convert::encrypt_stream_started_response(chunks.header(), chunks.revision());
+            Box::pin(stream::chunk_responses(started, chunks.into_output_stream(), convert::encrypted_chunk_response))
         };
-        self.close(ctx, answer.map(answers)).await
+        self.finish_request(ctx, answer.map(answers)).await
     }
 
     async fn decrypt_stream(
         &self,
         request: Request<Streaming<v1::DecryptStreamRequest>>,
-    ) -> Reply<Self::DecryptStreamStream> {
-        let (ctx, frames) = self.admit_stream(request, Operation::DecryptStream);
-        let answer = async { self.service.open_chunks(ctx.known()?, stream::opening(frames)).await }.await;
-        let answers = |chunks: Chunks<_, _>| -> Self::DecryptStreamStream {
-            let started = convert::opening_started(chunks.header(), chunks.revision());
-            Box::pin(stream::answers(started, chunks.answers(), convert::opened_chunk))
+    ) -> GrpcResult<Self::DecryptStreamStream> {
+        let (ctx, frames) = self.begin_stream_request(request, Operation::DecryptStream);
+        let answer =
+            async { self.service.open_chunk_stream(ctx.authenticated()?, stream::decrypt_stream_input(frames)).await }
+                .await;
+        let answers = |chunks: ChunkStream<_, _>| -> Self::DecryptStreamStream {
+            let started = convert::decrypt_stream_started_response(chunks.header(), chunks.revision());
+            Box::pin(stream::chunk_responses(started, chunks.into_output_stream(), convert::decrypted_chunk_response))
         };
-        self.close(ctx, answer.map(answers)).await
+        self.finish_request(ctx, answer.map(answers)).await
     }
 
     async fn generate_data_key(
         &self,
         request: Request<v1::GenerateDataKeyRequest>,
-    ) -> Reply<v1::GenerateDataKeyResponse> {
-        let (ctx, req) = self.admit(request, Operation::GenerateDataKey);
+    ) -> GrpcResult<v1::GenerateDataKeyResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::GenerateDataKey);
         let answer = async {
             self.service
-                .generate_data_key(ctx.known()?, convert::generate_data_key(req)?)
+                .generate_data_key(ctx.authenticated()?, convert::parse_generate_data_key(req)?)
                 .await
-                .map(convert::generate_data_key_done)
+                .map(convert::generate_data_key_response)
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 
     async fn generate_random_bytes(
         &self,
         request: Request<v1::GenerateRandomBytesRequest>,
-    ) -> Reply<v1::GenerateRandomBytesResponse> {
-        let (ctx, req) = self.admit(request, Operation::GenerateRandomBytes);
+    ) -> GrpcResult<v1::GenerateRandomBytesResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::GenerateRandomBytes);
         let answer = async {
             self.service
-                .generate_random_bytes(ctx.known()?, convert::generate_random_bytes(req)?)
+                .generate_random_bytes(ctx.authenticated()?, convert::parse_generate_random_bytes(req)?)
                 .await
-                .map(convert::generate_random_bytes_done)
+                .map(convert::generate_random_bytes_response)
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 
     async fn generate_message_key(
         &self,
         request: Request<v1::GenerateMessageKeyRequest>,
-    ) -> Reply<v1::GenerateMessageKeyResponse> {
-        let (ctx, req) = self.admit(request, Operation::GenerateMessageKey);
+    ) -> GrpcResult<v1::GenerateMessageKeyResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::GenerateMessageKey);
         let answer = async {
             self.service
-                .message_key(ctx.known()?, convert::generate_message_key(req)?)
+                .generate_or_open_message_key(ctx.authenticated()?, convert::parse_generate_message_key(req)?)
                 .await
-                .map(convert::generate_message_key_done)
+                .map(convert::generate_message_key_response)
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer).await
     }
 
     async fn generate_file_key(
         &self,
         request: Request<v1::GenerateFileKeyRequest>,
-    ) -> Reply<v1::GenerateFileKeyResponse> {
-        let (ctx, req) = self.admit(request, Operation::GenerateFileKey);
-        let answer = async { self.service.file_key(ctx.known()?, convert::generate_file_key(req)?).await }.await;
-        self.close(ctx, answer.map(convert::generate_file_key_done)).await
-    }
-
-    async fn open_message_key(&self, request: Request<v1::OpenMessageKeyRequest>) -> Reply<v1::OpenMessageKeyResponse> {
-        let (ctx, req) = self.admit(request, Operation::OpenMessageKey);
+    ) -> GrpcResult<v1::GenerateFileKeyResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::GenerateFileKey);
         let answer = async {
-            self.service
-                .message_key(ctx.known()?, convert::open_message_key(req)?)
-                .await
-                .map(convert::open_message_key_done)
+            self.service.generate_file_key(ctx.authenticated()?, convert::parse_generate_file_key(req)?).await
         }
         .await;
-        self.close(ctx, answer).await
+        self.finish_request(ctx, answer.map(convert::generate_file_key_response)).await
     }
 
-    async fn sign(&self, request: Request<v1::SignRequest>) -> Reply<v1::SignResponse> {
-        let (ctx, req) = self.admit(request, Operation::Sign);
-        let answer = async { self.service.sign(ctx.known()?, convert::sign(req)?).await }.await;
-        self.close(ctx, answer.map(convert::sign_done)).await
+    async fn open_message_key(
+        &self,
+        request: Request<v1::OpenMessageKeyRequest>,
+    ) -> GrpcResult<v1::OpenMessageKeyResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::OpenMessageKey);
+        let answer = async {
+            self.service
+                .generate_or_open_message_key(ctx.authenticated()?, convert::parse_open_message_key(req)?)
+                .await
+                .map(convert::open_message_key_response)
+        }
+        .await;
+        self.finish_request(ctx, answer).await
     }
 
-    async fn sign_version(&self, request: Request<v1::SignVersionRequest>) -> Reply<v1::SignResponse> {
-        let (ctx, req) = self.admit(request, Operation::SignVersion);
-        let answer = async { self.service.sign_version(ctx.known()?, convert::sign_version(req)?).await }.await;
-        self.close(ctx, answer.map(convert::sign_done)).await
+    async fn sign(&self, request: Request<v1::SignRequest>) -> GrpcResult<v1::SignResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::Sign);
+        let answer = async { self.service.sign(ctx.authenticated()?, convert::parse_sign(req)?).await }.await;
+        self.finish_request(ctx, answer.map(convert::sign_response)).await
     }
 
-    async fn verify(&self, request: Request<v1::VerifyRequest>) -> Reply<v1::VerifyResponse> {
-        let (ctx, req) = self.admit(request, Operation::Verify);
-        let answer = async { self.service.verify(ctx.known()?, convert::verify(req)?).await }.await;
-        self.close(ctx, answer.map(convert::verify_done)).await
+    async fn sign_version(&self, request: Request<v1::SignVersionRequest>) -> GrpcResult<v1::SignResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::SignVersion);
+        let answer =
+            async { self.service.sign_version(ctx.authenticated()?, convert::parse_sign_version(req)?).await }.await;
+        self.finish_request(ctx, answer.map(convert::sign_response)).await
     }
 
-    async fn decapsulate(&self, request: Request<v1::DecapsulateRequest>) -> Reply<v1::DecapsulateResponse> {
-        let (ctx, req) = self.admit(request, Operation::Decapsulate);
-        let answer = async { self.service.decapsulate(ctx.known()?, convert::decapsulate(req)?).await }.await;
-        self.close(ctx, answer.map(convert::decapsulate_done)).await
+    async fn verify(&self, request: Request<v1::VerifyRequest>) -> GrpcResult<v1::VerifyResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::Verify);
+        let answer = async { self.service.verify(ctx.authenticated()?, convert::parse_verify(req)?).await }.await;
+        self.finish_request(ctx, answer.map(convert::verify_response)).await
+    }
+
+    async fn decapsulate(&self, request: Request<v1::DecapsulateRequest>) -> GrpcResult<v1::DecapsulateResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::Decapsulate);
+        let answer =
+            async { self.service.decapsulate(ctx.authenticated()?, convert::parse_decapsulate(req)?).await }.await;
+        self.finish_request(ctx, answer.map(convert::decapsulate_response)).await
     }
 }

@@ -27,14 +27,14 @@ const DATA_PLANE: [&str; 6] = [
 ];
 
 #[derive(Clone)]
-pub struct Health {
+pub struct GrpcHealth {
     reporter: HealthReporter,
 }
 
-impl Health {
+impl GrpcHealth {
     /// Services that need keys start as not serving.
-    pub async fn sealed() -> Self {
-        let health = Health { reporter: HealthReporter::new() };
+    pub async fn new_not_serving() -> Self {
+        let health = GrpcHealth { reporter: HealthReporter::new() };
         let always = [
             <SealServer<super::GrpcApi> as NamedService>::NAME,
             <ClusterServer<super::GrpcApi> as NamedService>::NAME,
@@ -51,11 +51,11 @@ impl Health {
     /// Sets the status of the services that need keys.
     pub async fn set_serving(&self, serving: bool) {
         for name in DATA_PLANE {
-            self.reporter.set_service_status(name, status_of(serving)).await;
+            self.reporter.set_service_status(name, serving_status(serving)).await;
         }
     }
 
-    pub(super) fn server(&self, service: Arc<Service>) -> HealthServer<LiveHealth> {
+    pub(super) fn health_server(&self, service: Arc<Service>) -> HealthServer<LiveHealth> {
         HealthServer::new(LiveHealth { reported: HealthService::from_health_reporter(self.reporter.clone()), service })
     }
 }
@@ -75,7 +75,7 @@ impl health_server::Health for LiveHealth {
         if !DATA_PLANE.contains(&request.get_ref().service.as_str()) {
             return self.reported.check(request).await;
         }
-        let status = WireStatus::from(status_of(self.service.check_health().is_ok()));
+        let status = WireStatus::from(serving_status(self.service.check_health().is_ok()));
         Ok(Response::new(HealthCheckResponse { status: status.into() }))
     }
 
@@ -84,6 +84,6 @@ impl health_server::Health for LiveHealth {
     }
 }
 
-fn status_of(serving: bool) -> ServingStatus {
+fn serving_status(serving: bool) -> ServingStatus {
     if serving { ServingStatus::Serving } else { ServingStatus::NotServing }
 }

@@ -15,22 +15,22 @@ mod deadline;
 pub(crate) mod fuzz;
 mod health;
 mod keys;
-mod matrix;
+mod malformed_requests;
 mod objects;
+mod policy_matrix;
 mod roles;
 mod seal;
 mod security_keys;
+mod send_tracker;
 mod status;
 mod stream;
 #[cfg(test)]
 mod tests;
-mod unread;
-mod unreadable;
 
-pub use connection::Connection;
-pub use health::Health;
-pub use matrix::{ANSWER_STREAMS, REQUEST_STREAMS, check_matrix};
-pub use unread::{Sending, Sent, Unread};
+pub use connection::ClientConnection;
+pub use health::GrpcHealth;
+pub use policy_matrix::{REQUEST_STREAMS, RESPONSE_STREAMS, check_every_rpc_has_rule};
+pub use send_tracker::{SendGuard, SendKind, SendTracker};
 
 use crate::audit::AuditManager;
 use crate::membership::Membership;
@@ -44,12 +44,12 @@ use claviger_proto::v1::{
     crypto_server::CryptoServer, keys_server::KeysServer, objects_server::ObjectsServer, roles_server::RolesServer,
     seal_server::SealServer, security_keys_server::SecurityKeysServer,
 };
+use malformed_requests::MalformedRequestLayer;
 use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
-use unreadable::Readable;
 
-type Reply<T> = Result<Response<T>, Status>;
+type GrpcResult<T> = Result<Response<T>, Status>;
 
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
@@ -67,27 +67,29 @@ pub struct GrpcApi {
 
 impl GrpcApi {
     /// Begins the request context, with the caller, the deadline and the confirmation, and takes the message out of the request.
-    fn admit<T: prost::Message>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
-        let confirmation = confirmation::of(&request);
-        let (ctx, req) = self.admit_stream(request, operation);
-        (ctx.confirmed_by(confirmation), req)
+    fn begin_request<T: prost::Message>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
+        let confirmation = confirmation::from_request(&request);
+        let (ctx, req) = self.begin_stream_request(request, operation);
+        (ctx.with_confirmation(confirmation), req)
     }
 
     /// As [`GrpcApi::begin_request`], without a confirmation: a stream cannot be signed.
-    fn admit_stream<T>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
+    fn begin_stream_request<T>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
         let (metadata, extensions, req) = request.into_parts();
-        let caller = extensions.get::<Connection>().map_or_else(|| Connection::default().caller(), Connection::caller);
-        (self.service.attempt(caller, operation).within(deadline::of(&metadata)), req)
+        let caller = extensions
+            .get::<ClientConnection>()
+            .map_or_else(|| ClientConnection::default().caller(), ClientConnection::caller);
+        (self.service.begin_request(caller, operation).with_timeout(deadline::from_metadata(&metadata)), req)
     }
 
     /// Ends the request context, which writes the audit record. The answer is sent only after that.
-    async fn close<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> Reply<T> {
+    async fn finish_request<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> GrpcResult<T> {
         Ok(Response::new(ctx.finish(answer).await?))
     }
 }
 
 /// All services for callers, with health and, if `reflection` is set, reflection.
-pub fn routes(unsealer: &Arc<Unsealer>, health: &Health, reflection: bool) -> Routes {
+pub fn build_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth, reflection: bool) -> Routes {
     let api = GrpcApi {
         service: unsealer.service.clone(),
         unsealer: unsealer.clone(),
@@ -95,26 +97,26 @@ pub fn routes(unsealer: &Arc<Unsealer>, health: &Health, reflection: bool) -> Ro
         membership: unsealer.membership.clone(),
     };
     let mut routes = Routes::builder();
-    routes.add_service(health.server(unsealer.service.clone()));
+    routes.add_service(health.health_server(unsealer.service.clone()));
     macro_rules! serve {
         ($($server:ident),*) => {
             $(
                 let server = $server::new(api.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-                routes.add_service(Readable::new(server, &api.service, "a request of more than 4 MiB"));
+                routes.add_service(MalformedRequestLayer::new(server, &api.service, "a request of more than 4 MiB"));
             )*
         };
     }
     serve!(ApprovalsServer, AuditServer, ClusterServer, CryptoServer, KeysServer, ObjectsServer, RolesServer);
     serve!(SecurityKeysServer);
     let server = SealServer::new(api.clone()).max_decoding_message_size(SEAL_MESSAGE_BYTES_MAX);
-    routes.add_service(Readable::new(server, &api.service, "a request of more than 128 KiB"));
+    routes.add_service(MalformedRequestLayer::new(server, &api.service, "a request of more than 128 KiB"));
     if reflection {
-        routes.add_service(reflect());
+        routes.add_service(reflection_service());
     }
     routes.routes()
 }
 
-fn reflect() -> impl tonic::server::NamedService
+fn reflection_service() -> impl tonic::server::NamedService
 + tonic::codegen::Service<
     tonic::codegen::http::Request<tonic::body::Body>,
     Response = tonic::codegen::http::Response<tonic::body::Body>,

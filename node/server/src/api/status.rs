@@ -1,8 +1,8 @@
 //! Converts errors to gRPC statuses, with their reason in `google.rpc.ErrorInfo`.
 
-use crate::session::CallFailed;
+use crate::session::ServiceError;
 use claviger_core::error::{Error, InvalidRequest, InvalidRequestKind, UnavailableKind};
-use claviger_core::policy::{Operation, requirement};
+use claviger_core::policy::{Operation, describe_required_right};
 use claviger_proto::v1;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
@@ -10,79 +10,83 @@ use tonic_types::{ErrorDetails, StatusExt};
 /// Domain of the reasons (`google.rpc.ErrorInfo.domain`).
 const DOMAIN: &str = "claviger";
 
-impl From<CallFailed> for Status {
-    fn from(failed: CallFailed) -> Status {
-        match failed.words {
-            Some(words) => in_words(&failed.error, words),
-            None => of(failed.error),
+impl From<ServiceError> for Status {
+    fn from(failed: ServiceError) -> Status {
+        match failed.detailed_message {
+            Some(message) => from_error_with_message(&failed.error, message),
+            None => from_error(failed.error),
         }
     }
 }
 
 /// Converts an error to a status with the given message.
-pub(super) fn in_words(failure: &Error, words: String) -> Status {
-    let (code, reason) = row(failure);
-    Status::with_error_details(code, words, ErrorDetails::with_error_info(reason, DOMAIN, [] as [(String, String); 0]))
+pub(super) fn from_error_with_message(error: &Error, message: String) -> Status {
+    let (code, reason) = code_and_reason(error);
+    Status::with_error_details(
+        code,
+        message,
+        ErrorDetails::with_error_info(reason, DOMAIN, [] as [(String, String); 0]),
+    )
 }
 
 /// Converts an error to a status. Its message repeats nothing that the caller sent.
-pub(super) fn of(failure: Error) -> Status {
-    let (code, reason) = row(&failure);
+pub(super) fn from_error(error: Error) -> Status {
+    let (code, reason) = code_and_reason(&error);
     // The client uses the revision to ask another node: a recovery may have left this node behind.
-    let mut details = match &failure {
-        Error::InvalidRequest(InvalidRequest::NeverReached(newest)) => {
+    let mut details = match &error {
+        Error::InvalidRequest(InvalidRequest::RevisionNeverReached(newest)) => {
             ErrorDetails::with_error_info(reason, DOMAIN, [("revision".to_owned(), newest.to_string())])
         }
         _ => ErrorDetails::with_error_info(reason, DOMAIN, [] as [(String, String); 0]),
     };
-    if let Error::InvalidRequest(why) = &failure {
-        match why {
+    if let Error::InvalidRequest(invalid) = &error {
+        match invalid {
             InvalidRequest::BadNameIn(field, bad) => details.add_bad_request_violation(*field, bad.to_string()),
             InvalidRequest::BadField(field, _) | InvalidRequest::FieldTooLong(field, _) => {
-                details.add_bad_request_violation(*field, why.to_string())
+                details.add_bad_request_violation(*field, invalid.to_string())
             }
-            InvalidRequest::WrongPurpose(..) => details.add_bad_request_violation("name", why.to_string()),
+            InvalidRequest::WrongPurpose(..) => details.add_bad_request_violation("name", invalid.to_string()),
             _ => &mut details,
         };
     }
-    Status::with_error_details(code, failure.to_string(), details)
+    Status::with_error_details(code, error.to_string(), details)
 }
 
 /// The error of one item of a batch or stream. Its message repeats nothing that the caller sent.
-pub(super) fn item(failure: Error, operation: Operation) -> v1::ItemError {
-    let (code, reason) = row(&failure);
-    let message = match failure {
-        Error::Denied => format!("denied: this item needs {}", requirement(operation)),
+pub(super) fn to_item_error(error: Error, operation: Operation) -> v1::ItemError {
+    let (code, reason) = code_and_reason(&error);
+    let message = match error {
+        Error::Denied => format!("denied: this item needs {}", describe_required_right(operation)),
         other => other.to_string(),
     };
     v1::ItemError { code: code.into(), reason: reason.into(), message }
 }
 
-fn row(failure: &Error) -> (Code, &'static str) {
-    match failure {
+fn code_and_reason(error: &Error) -> (Code, &'static str) {
+    match error {
         Error::Unauthenticated(_) => (Code::Unauthenticated, "unauthenticated"),
         Error::Denied => (Code::PermissionDenied, "denied"),
-        Error::InvalidRequest(refused) => (code_of(refused), refused.kind().word()),
-        Error::Unavailable(why) => (unavailability(why.kind()), why.kind().word()),
+        Error::InvalidRequest(invalid) => (invalid_request_code(invalid), invalid.kind().as_str()),
+        Error::Unavailable(reason) => (unavailable_code(reason.kind()), reason.kind().as_str()),
         Error::Internal(_) => (Code::Internal, "broken"),
     }
 }
 
-fn code_of(refused: &InvalidRequest) -> Code {
-    match refused {
+fn invalid_request_code(invalid: &InvalidRequest) -> Code {
+    match invalid {
         // The same request never succeeds, whatever else changes.
         InvalidRequest::TooManyInRequest(_) => Code::InvalidArgument,
         // The same request succeeds once something else has changed.
-        InvalidRequest::Unmet(_)
-        | InvalidRequest::InTheWay(..)
-        | InvalidRequest::NotAsked(_)
+        InvalidRequest::FailedPrecondition(_)
+        | InvalidRequest::BlockedByNode(..)
+        | InvalidRequest::MissingPeerAddresses(_)
         | InvalidRequest::NeedsUpgrade => Code::FailedPrecondition,
-        other => refusal(other.kind()),
+        other => invalid_request_kind_code(other.kind()),
     }
 }
 
-fn refusal(refused: InvalidRequestKind) -> Code {
-    match refused {
+fn invalid_request_kind_code(kind: InvalidRequestKind) -> Code {
+    match kind {
         InvalidRequestKind::AlreadyExists => Code::AlreadyExists,
         InvalidRequestKind::NotFound | InvalidRequestKind::NoCeremony => Code::NotFound,
         InvalidRequestKind::Stale => Code::Aborted,
@@ -115,8 +119,8 @@ fn refusal(refused: InvalidRequestKind) -> Code {
     }
 }
 
-fn unavailability(why: UnavailableKind) -> Code {
-    match why {
+fn unavailable_code(kind: UnavailableKind) -> Code {
+    match kind {
         UnavailableKind::Deadline => Code::DeadlineExceeded,
         UnavailableKind::Overloaded => Code::ResourceExhausted,
         UnavailableKind::Sealed
@@ -148,7 +152,7 @@ mod tests {
     use claviger_core::name::BadName;
 
     /// The code as gRPC's documentation writes it, for example `NOT_FOUND`.
-    fn in_capitals(code: Code) -> String {
+    fn code_in_upper_snake_case(code: Code) -> String {
         let letter = |(at, letter): (usize, char)| {
             let gap = if at > 0 && letter.is_uppercase() { "_" } else { "" };
             format!("{gap}{}", letter.to_uppercase())
@@ -157,32 +161,35 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_name_is_told_with_its_field() {
+    fn bad_name_status_names_the_field() {
         let bad = InvalidRequest::BadNameIn("destination", BadName("tenants/{tenant}/keys/{key}"));
-        let status = of(bad.into());
+        let status = from_error(bad.into());
         let details = status.get_details_bad_request().unwrap().field_violations;
         assert_eq!((details.len(), details[0].field.as_str()), (1, "destination"));
         assert_eq!(status.get_details_error_info().unwrap().reason, "bad_name");
-        let told = "refused: destination: not a valid name; wanted tenants/{tenant}/keys/{key}";
-        assert_eq!((status.code(), status.message()), (Code::InvalidArgument, told));
+        let expected = "refused: destination: not a valid name; wanted tenants/{tenant}/keys/{key}";
+        assert_eq!((status.code(), status.message()), (Code::InvalidArgument, expected));
     }
 
     #[test]
-    fn what_may_pass_is_no_invalid_argument() {
-        assert_eq!(of(InvalidRequest::Unmet("ask the leader").into()).code(), Code::FailedPrecondition);
-        assert_eq!(of(InvalidRequest::BadRequest("a field").into()).code(), Code::InvalidArgument);
+    fn unmet_condition_is_failed_precondition_not_invalid_argument() {
+        assert_eq!(
+            from_error(InvalidRequest::FailedPrecondition("ask the leader").into()).code(),
+            Code::FailedPrecondition
+        );
+        assert_eq!(from_error(InvalidRequest::BadRequest("a field").into()).code(), Code::InvalidArgument);
     }
 
     #[test]
-    fn the_manual_has_every_reason_with_its_code() {
+    fn error_docs_list_every_reason_with_its_code() {
         let manual = include_str!("../../../../docs/errors.md");
-        let refused = InvalidRequestKind::ALL.iter().map(|kind| (refusal(*kind), kind.word()));
-        let unavailable = UnavailableKind::ALL.iter().map(|kind| (unavailability(*kind), kind.word()));
-        let others = [Error::Denied, Error::Internal(InternalError(""))].map(|failure| row(&failure));
+        let refused = InvalidRequestKind::ALL.iter().map(|kind| (invalid_request_kind_code(*kind), kind.as_str()));
+        let unavailable = UnavailableKind::ALL.iter().map(|kind| (unavailable_code(*kind), kind.as_str()));
+        let others = [Error::Denied, Error::Internal(InternalError(""))].map(|error| code_and_reason(&error));
         for (code, reason) in refused.chain(unavailable).chain(others) {
             let line = manual.lines().find(|line| line.starts_with(&format!("| `{reason}` |")));
             let line = line.unwrap_or_else(|| panic!("docs/errors.md says nothing of {reason}"));
-            assert!(line.contains(&in_capitals(code)), "{line}: {code:?}");
+            assert!(line.contains(&code_in_upper_snake_case(code)), "{line}: {code:?}");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Streams: the only part of the API with loops.
 
 use super::{convert, status};
-use crate::audit::{AuditManager, NamedRecord, Tail};
-use crate::service::{DecryptStreamRequest, EncryptStreamRequest, Piece, PipelineItem, SnapshotFile};
+use crate::audit::{AuditManager, AuditTailState, NamedRecord};
+use crate::service::{DecryptStreamRequest, EncryptStreamRequest, PipelineItem, SnapshotFile, StreamInput};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1;
@@ -12,25 +12,28 @@ use std::sync::Arc;
 use tonic::{Status, Streaming};
 
 /// Audit records that a tail sends before it yields to other long calls of the same caller.
-const RECORDS_IN_TURN: usize = 256;
+const RECORDS_PER_TURN: usize = 256;
 
 /// The audit records of a tail and, if it follows the audit log, each new one when it is written.
-pub(super) fn pages(audit: Arc<AuditManager>, tail: Tail) -> impl Stream<Item = Result<NamedRecord, Error>> {
+pub(super) fn audit_records(
+    audit: Arc<AuditManager>,
+    tail: AuditTailState,
+) -> impl Stream<Item = Result<NamedRecord, Error>> {
     stream::unfold((audit, tail, 0), |(audit, mut tail, sent)| async move {
         loop {
-            if let Some(page) = tail.pages.pop_front() {
-                if sent % RECORDS_IN_TURN == 0 {
-                    audit.service.long_calls.take_turn(*tail.reader.key_hash()).await;
+            if let Some(record) = tail.records.pop_front() {
+                if sent % RECORDS_PER_TURN == 0 {
+                    audit.service.long_calls.yield_to_other_calls(*tail.reader.key_hash()).await;
                 }
-                return Some((Ok(page), (audit, tail, sent + 1)));
+                return Some((Ok(record), (audit, tail, sent + 1)));
             }
             let newest = tail.follow.as_mut()?;
             match audit.audit_records_from(&tail.reader, tail.next).await {
-                Err(end) => return Some((Err(end), (audit, Tail { follow: None, ..tail }, sent))),
+                Err(error) => return Some((Err(error), (audit, AuditTailState { follow: None, ..tail }, sent))),
                 Ok(found) if found.is_empty() => newest.changed().await.ok()?,
                 Ok(found) => {
-                    tail.next = found.last().map_or(tail.next, |page| page.record.number + 1);
-                    tail.pages = found.into();
+                    tail.next = found.last().map_or(tail.next, |record| record.record.number + 1);
+                    tail.records = found.into();
                 }
             }
         }
@@ -38,51 +41,53 @@ pub(super) fn pages(audit: Arc<AuditManager>, tail: Tail) -> impl Stream<Item = 
 }
 
 /// The pieces of a snapshot. A failure ends it.
-pub(super) fn file(cut: SnapshotFile) -> impl Stream<Item = Result<Vec<u8>, Error>> {
-    stream::unfold(Some(cut), |cut| async move {
-        let mut cut = cut?;
-        match cut.piece().transpose()? {
-            Ok(piece) => Some((Ok(piece), Some(cut))),
+pub(super) fn snapshot_pieces(file: SnapshotFile) -> impl Stream<Item = Result<Vec<u8>, Error>> {
+    stream::unfold(Some(file), |file| async move {
+        let mut file = file?;
+        match file.next_piece().transpose()? {
+            Ok(piece) => Some((Ok(piece), Some(file))),
             Err(failure) => Some((Err(failure), None)),
         }
     })
 }
 
 /// The items of a pipeline. If a frame cannot be read, the pipeline ends with the error.
-pub(super) fn items(frames: Streaming<v1::PipelineRequest>) -> impl Stream<Item = Result<PipelineItem, Error>> {
-    let mut names = convert::Names::default();
-    frames.map(move |frame| convert::pipeline_item(frame.map_err(|_| UNREADABLE)?, &mut names))
+pub(super) fn pipeline_items(
+    frames: Streaming<v1::PipelineRequest>,
+) -> impl Stream<Item = Result<PipelineItem, Error>> {
+    let mut names = convert::KeyNameParser::default();
+    frames.map(move |frame| convert::parse_pipeline_item(frame.map_err(|_| UNREADABLE_FRAME)?, &mut names))
 }
 
 /// The frames of a stream to encrypt. A broken connection is an error and not the end of the stream: otherwise a
 /// truncated plaintext would be encrypted as if it were complete.
-pub(super) fn sealing(
+pub(super) fn encrypt_stream_input(
     frames: Streaming<v1::EncryptStreamRequest>,
-) -> impl Stream<Item = Result<Piece<EncryptStreamRequest>, Error>> + Unpin {
-    frames.map(|frame| convert::sealing_piece(frame.map_err(|_| UNREADABLE)?))
+) -> impl Stream<Item = Result<StreamInput<EncryptStreamRequest>, Error>> + Unpin {
+    frames.map(|frame| convert::parse_encrypt_stream_frame(frame.map_err(|_| UNREADABLE_FRAME)?))
 }
 
-pub(super) fn opening(
+pub(super) fn decrypt_stream_input(
     frames: Streaming<v1::DecryptStreamRequest>,
-) -> impl Stream<Item = Result<Piece<DecryptStreamRequest>, Error>> + Unpin {
-    frames.map(|frame| convert::opening_piece(frame.map_err(|_| UNREADABLE)?))
+) -> impl Stream<Item = Result<StreamInput<DecryptStreamRequest>, Error>> + Unpin {
+    frames.map(|frame| convert::parse_decrypt_stream_frame(frame.map_err(|_| UNREADABLE_FRAME)?))
 }
 
-pub(super) fn restoring(
+pub(super) fn restore_snapshot_input(
     frames: Streaming<v1::RestoreSnapshotRequest>,
 ) -> impl Stream<Item = Result<bytes::Bytes, Error>> + Unpin {
-    frames.map(|frame| Ok(convert::restored_piece(frame.map_err(|_| UNREADABLE)?)))
+    frames.map(|frame| Ok(convert::snapshot_frame_data(frame.map_err(|_| UNREADABLE_FRAME)?)))
 }
 
 /// The answers of a stream: `started` first, then the chunks.
-pub(super) fn answers<T>(
+pub(super) fn chunk_responses<T>(
     started: T,
     chunks: impl Stream<Item = Result<SecretBytes, Error>>,
-    word: impl Fn(SecretBytes) -> T,
+    to_response: impl Fn(SecretBytes) -> T,
 ) -> impl Stream<Item = Result<T, Status>> {
-    let chunks = chunks.map(move |chunk| chunk.map(&word).map_err(status::of));
+    let chunks = chunks.map(move |chunk| chunk.map(&to_response).map_err(status::from_error));
     stream::once(std::future::ready(Ok(started))).chain(chunks)
 }
 
-const UNREADABLE: Error =
+const UNREADABLE_FRAME: Error =
     Error::InvalidRequest(InvalidRequest::BadRequest("frames that can be read, of 4 MiB at most"));

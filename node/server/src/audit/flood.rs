@@ -1,7 +1,7 @@
 //! Buffers the audit records of callers that exceed their rate limit. The buffer is written once a second, so that
 //! records that differ only in time are merged.
 
-use super::{AuditLog, AuditLogFailed, gather};
+use super::{AuditLog, AuditLogFailed, merge_or_push};
 use claviger_core::audit::AuditRecord;
 use claviger_env::disk::DiskFailed;
 use claviger_env::watch;
@@ -9,36 +9,37 @@ use parking_lot::Mutex;
 
 /// Audit records that were buffered since the last write.
 #[derive(Default)]
-pub(super) struct Flood(Mutex<Option<Second>>);
+pub(super) struct FloodBuffer(Mutex<Option<FloodBatch>>);
 
 /// Audit records that are written together, and the result of the write.
-struct Second {
-    pages: Vec<AuditRecord>,
+struct FloodBatch {
+    records: Vec<AuditRecord>,
     written: watch::Sender<Option<Result<(), AuditLogFailed>>>,
 }
 
 impl AuditLog {
     /// Buffers audit records for [`AuditLog::flush_flood_buffer`]. They are written even if the returned future is
     /// dropped.
-    pub fn write_with_next_second(
+    pub fn write_with_next_flush(
         &self,
-        pages: Vec<AuditRecord>,
+        records: Vec<AuditRecord>,
     ) -> impl Future<Output = Result<(), AuditLogFailed>> + use<> {
         let mut written = {
             let mut flood = self.flood.0.lock();
-            let second = flood.get_or_insert_with(|| Second { pages: Vec::new(), written: watch::channel(None).0 });
-            pages.into_iter().for_each(|page| gather(&mut second.pages, page));
-            second.written.subscribe()
+            let batch =
+                flood.get_or_insert_with(|| FloodBatch { records: Vec::new(), written: watch::channel(None).0 });
+            records.into_iter().for_each(|record| merge_or_push(&mut batch.records, record));
+            batch.written.subscribe()
         };
         async move {
-            let ended = DiskFailed { doing: "writing the audit book", cause: "the node is ending".into() };
-            written.until(Clone::clone).await.unwrap_or(Err(ended.into()))
+            let ended = DiskFailed { operation: "writing the audit book", cause: "the node is ending".into() };
+            written.wait_for(Clone::clone).await.unwrap_or(Err(ended.into()))
         }
     }
 
     /// Writes the audit records that were buffered since the last call.
-    pub fn write_floods(&self) {
-        let Some(Second { pages, written }) = self.flood.0.lock().take() else { return };
-        written.replace(Some(self.write_all(pages)));
+    pub fn flush_flood_buffer(&self) {
+        let Some(FloodBatch { records, written }) = self.flood.0.lock().take() else { return };
+        written.replace(Some(self.write_all(records)));
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! Must not contain: the meaning of audit records (core).
 
-mod allowance;
 mod flood;
 mod group_commit;
 mod manager;
 mod outage;
+mod rate_limit;
 mod reopen;
 mod retention;
 mod search;
@@ -14,19 +14,22 @@ mod tags;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use manager::{AuditManager, Closed, NamedRecord, SearchRequest, Searched, Tail, TailRequest, about_key};
-pub use search::{FoundRecords, SearchPlace};
-pub(crate) use tags::{TagNames, Tags};
+pub(crate) use manager::{
+    AuditManager, AuditTailState, NamedRecord, ResolvedIntent, SearchProgress, SearchRequest, TailRequest,
+    subjects_of_key,
+};
+pub use search::{FoundRecords, SearchCursor};
+pub(crate) use tags::{TagCache, TagNames};
 
-use claviger_core::audit::{AuditLogBroken, AuditLogWriter, AuditRecord, Head, Position, SignedHead};
+use claviger_core::audit::{AuditLogError, AuditLogHead, AuditLogPosition, AuditLogWriter, AuditRecord, SignedHead};
 use claviger_core::buggify;
 use claviger_core::crypto::SigningKey;
 use claviger_core::name::{Digest, Lineage, NodeId, TxnId};
 use claviger_core::time::UnixMs;
 use claviger_env::disk::{AppendFile, Disk, DiskFailed};
 use claviger_env::{runtime, watch};
-use claviger_ledger::Env;
-use flood::Flood;
+use claviger_ledger::LedgerEnv;
+use flood::FloodBuffer;
 use futures_util::future::join_all;
 use group_commit::GroupCommit;
 use outage::Outage;
@@ -36,26 +39,26 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Number of the newest audit records that stay in memory, for readers that tail the audit log.
-pub const RECORDS_KEPT: usize = 1_000;
+pub const RECENT_RECORDS_MAX: usize = 1_000;
 /// A new file is begun at this size.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Initial size of the buffer for an audit record: enough for a record about one key.
 const FRAME_BYTES: usize = 512;
 /// The audit log's files are named `audit-` and ten digits.
-const PREFIX: &str = "audit-";
+const FILE_NAME_PREFIX: &str = "audit-";
 
 /// Why the audit log cannot be used.
 #[derive(Clone, Debug)]
 pub enum AuditLogFailed {
     Disk(DiskFailed),
-    Broken(AuditLogBroken),
+    Broken(AuditLogError),
 }
 
 impl fmt::Display for AuditLogFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            AuditLogFailed::Disk(why) => why.fmt(f),
-            AuditLogFailed::Broken(why) => write!(f, "{why}; keep the file, and find out what changed it"),
+            AuditLogFailed::Disk(error) => error.fmt(f),
+            AuditLogFailed::Broken(error) => write!(f, "{error}; keep the file, and find out what changed it"),
         }
     }
 }
@@ -63,103 +66,103 @@ impl fmt::Display for AuditLogFailed {
 impl std::error::Error for AuditLogFailed {}
 
 impl From<DiskFailed> for AuditLogFailed {
-    fn from(why: DiskFailed) -> Self {
-        AuditLogFailed::Disk(why)
+    fn from(error: DiskFailed) -> Self {
+        AuditLogFailed::Disk(error)
     }
 }
 
 pub struct AuditLog {
     disk: Arc<dyn Disk>,
-    writing: Mutex<Writing>,
+    state: Mutex<WriterState>,
     newest: watch::Sender<u64>,
     /// Changes when the result of [`AuditLog::is_unwritable`] does.
-    usable: watch::Sender<()>,
+    writability_changed: watch::Sender<()>,
     group_commit: GroupCommit,
-    flood: Flood,
-    allowance: allowance::RecordAllowance,
-    pub(crate) closed: Mutex<manager::ClosedRecords>,
+    flood: FloodBuffer,
+    rate_limiter: rate_limit::RecordRateLimiter,
+    pub(crate) resolved_intents: Mutex<manager::ResolvedIntents>,
     /// Caches the last search of the files for a head: the number and hash of its audit record, and whether the files
     /// had it.
-    searched: Mutex<Option<((u64, Digest), bool)>>,
+    last_head_lookup: Mutex<Option<((u64, Digest), bool)>>,
 }
 
-struct Writing {
+struct WriterState {
     writer: AuditLogWriter,
     file: Arc<dyn AppendFile>,
     /// Files that became full and may not be durable yet.
-    full: Vec<Arc<dyn AppendFile>>,
+    unsynced_full_files: Vec<Arc<dyn AppendFile>>,
     file_number: u64,
     bytes: u64,
     dirty: bool,
-    signed: u64,
+    last_signed_number: u64,
     /// Number and hash of the last audit record that a signed head covers.
     head: Option<(u64, Digest)>,
     /// Set by a failed sync. The contents of the disk are then unknown, so nothing is written until the node restarts.
-    failed: Option<DiskFailed>,
+    sync_failure: Option<DiskFailed>,
     /// Set by a failed write that left nothing on the disk. The write is tried again.
     outage: Option<Outage>,
     /// The newest audit records, [`RECENT_RECORDS_MAX`] at most.
-    last: VecDeque<Arc<AuditRecord>>,
+    recent: VecDeque<Arc<AuditRecord>>,
     intents: BTreeSet<Digest>,
 }
 
 impl AuditLog {
     /// Opens the audit log at its end. Cuts off what a crash left incomplete, and refuses files that were changed.
-    pub fn open(env: &Env, node: NodeId, key: &SigningKey) -> Result<AuditLog, AuditLogFailed> {
-        AuditLog::on(env.disk.clone(), node, key)
+    pub fn open(env: &LedgerEnv, node: NodeId, key: &SigningKey) -> Result<AuditLog, AuditLogFailed> {
+        AuditLog::open_on_disk(env.disk.clone(), node, key)
     }
 
-    fn on(disk: Arc<dyn Disk>, node: NodeId, key: &SigningKey) -> Result<AuditLog, AuditLogFailed> {
-        let writing = match reopen::reopen(&*disk, key)? {
-            Some(ended) => Writing::go_on(ended),
-            None => Writing::begin(&*disk, Position::first(node, None), 1)?,
+    fn open_on_disk(disk: Arc<dyn Disk>, node: NodeId, key: &SigningKey) -> Result<AuditLog, AuditLogFailed> {
+        let state = match reopen::recover_log_end(&*disk, key)? {
+            Some(log_end) => WriterState::resume(log_end),
+            None => WriterState::create_file(&*disk, AuditLogPosition::first(node, None), 1)?,
         };
         Ok(AuditLog {
             disk,
-            newest: watch::channel(writing.writer.position().next - 1).0,
-            writing: Mutex::new(writing),
-            usable: watch::channel(()).0,
+            newest: watch::channel(state.writer.position().next - 1).0,
+            state: Mutex::new(state),
+            writability_changed: watch::channel(()).0,
             group_commit: GroupCommit::default(),
-            flood: Flood::default(),
-            allowance: Default::default(),
-            closed: Mutex::default(),
-            searched: Mutex::default(),
+            flood: FloodBuffer::default(),
+            rate_limiter: Default::default(),
+            resolved_intents: Mutex::default(),
+            last_head_lookup: Mutex::default(),
         })
     }
 
     /// Binds the audit log to a cluster, if it is not bound yet: begins a new file that names the cluster.
-    pub fn belong(&self, lineage: Lineage) -> Result<(), AuditLogFailed> {
-        let mut writing = self.writing.lock();
-        let at = *writing.writer.position();
-        if at.lineage.is_some() {
+    pub fn bind_to_cluster(&self, lineage: Lineage) -> Result<(), AuditLogFailed> {
+        let mut state = self.state.lock();
+        let position = *state.writer.position();
+        if position.lineage.is_some() {
             return Ok(());
         }
-        writing.turn_over(&*self.disk, Position { lineage: Some(lineage), ..at })?;
+        state.rotate_file(&*self.disk, AuditLogPosition { lineage: Some(lineage), ..position })?;
         Ok(())
     }
 
     /// Writes an audit record. It is durable after the next sync.
-    pub fn write(&self, page: AuditRecord) -> Result<(), AuditLogFailed> {
-        self.write_all([page])
+    pub fn write(&self, record: AuditRecord) -> Result<(), AuditLogFailed> {
+        self.write_all([record])
     }
 
     /// Writes audit records in a single append. If the append fails, the caller gets the error, and the records are
     /// kept for [`AuditLog::retry_unwritten`].
-    pub fn write_all(&self, pages: impl IntoIterator<Item = AuditRecord>) -> Result<(), AuditLogFailed> {
-        let mut writing = self.writing.lock();
-        let worked = writing.outage.is_none();
-        let written = writing.append(pages);
-        let stops = worked && writing.outage.is_some();
-        if written.is_ok() && (writing.bytes >= FILE_BYTES_MAX || buggify!("an audit file is turned over early")) {
-            let at = *writing.writer.position();
-            if let Err(why) = writing.turn_over(&*self.disk, at) {
+    pub fn write_all(&self, records: impl IntoIterator<Item = AuditRecord>) -> Result<(), AuditLogFailed> {
+        let mut state = self.state.lock();
+        let was_writable = state.outage.is_none();
+        let written = state.append(records);
+        let outage_began = was_writable && state.outage.is_some();
+        if written.is_ok() && (state.bytes >= FILE_BYTES_MAX || buggify!("an audit file is turned over early")) {
+            let position = *state.writer.position();
+            if let Err(why) = state.rotate_file(&*self.disk, position) {
                 tracing::debug!(%why, "the audit book goes on in the same file");
             }
         }
-        drop(writing);
+        drop(state);
         match written {
             Ok(number) => self.newest.replace(number),
-            Err(_) if stops => self.usable.replace(()),
+            Err(_) if outage_began => self.writability_changed.replace(()),
             Err(_) => {}
         }
         written.map(|_| ())
@@ -167,26 +170,26 @@ impl AuditLog {
 
     /// Tries again to write the audit records of an outage. Returns the accepted transactions whose outcome it has
     /// thereby written.
-    pub fn write_again(&self) -> Vec<TxnId> {
-        let mut writing = self.writing.lock();
-        let Some(mut outage) = writing.outage.take() else { return Vec::new() };
-        let written = writing.append_whole(&mut outage.pages);
+    pub fn retry_unwritten(&self) -> Vec<TxnId> {
+        let mut state = self.state.lock();
+        let Some(mut outage) = state.outage.take() else { return Vec::new() };
+        let written = state.append_atomically(&mut outage.records);
         let Ok(number) = written else {
-            writing.outage = Some(outage);
+            state.outage = Some(outage);
             return Vec::new();
         };
-        let closed = outage.closed();
-        tracing::info!(pages = outage.pages.len(), "the audit book can be written again: calls are answered");
-        outage.pages.into_iter().for_each(|page| keep(&mut writing.last, Arc::new(page)));
-        drop(writing);
+        let accepted_txns = outage.accepted_txns();
+        tracing::info!(pages = outage.records.len(), "the audit book can be written again: calls are answered");
+        outage.records.into_iter().for_each(|record| push_recent(&mut state.recent, Arc::new(record)));
+        drop(state);
         self.newest.replace(number);
-        self.usable.replace(());
-        closed
+        self.writability_changed.replace(());
+        accepted_txns
     }
 
     /// Notifies when the result of [`AuditLog::is_unwritable`] changes.
-    pub fn follow_usable(&self) -> watch::Receiver<()> {
-        self.usable.subscribe()
+    pub fn subscribe_to_writability(&self) -> watch::Receiver<()> {
+        self.writability_changed.subscribe()
     }
 
     /// Writes the newest file again if it was removed. Returns its name in that case.
@@ -195,48 +198,48 @@ impl AuditLog {
     /// The file's name and the reason: another file has that name now, or another program changed the file's length.
     pub fn restore_if_removed(&self) -> Result<Option<String>, (String, DiskFailed)> {
         let (file, name) = {
-            let writing = self.writing.lock();
-            (writing.file.clone(), name(writing.file_number))
+            let state = self.state.lock();
+            (state.file.clone(), file_name(state.file_number))
         };
         match file.restore_if_removed() {
             Ok(removed) => Ok(removed.then_some(name)),
-            Err(why) => Err((name, why)),
+            Err(error) => Err((name, error)),
         }
     }
 
     /// Writes audit records in a single append with those of other requests that end at the same time. They are written
     /// even if the caller stops waiting.
-    pub async fn write_together(&self, pages: Vec<AuditRecord>) -> Result<(), AuditLogFailed> {
-        let pending = self.group_commit.join(self, pages);
+    pub async fn write_with_group_commit(&self, records: Vec<AuditRecord>) -> Result<(), AuditLogFailed> {
+        let pending = self.group_commit.add_to_group(self, records);
         runtime::yield_now().await;
-        pending.written()
+        pending.write_once()
     }
 
     /// True if audit records wait in [`AuditLog::write_with_group_commit`]. Their responses follow right after the
     /// write.
-    pub fn responses_pending(&self) -> bool {
-        self.group_commit.is_joined()
+    pub fn has_pending_responses(&self) -> bool {
+        self.group_commit.has_pending_writes()
     }
 
     /// Completes when every audit record written so far is durable, in all files.
     pub async fn sync(&self) -> Result<(), AuditLogFailed> {
         let (full, current) = {
-            let mut writing = self.writing.lock();
-            writing.dirty = false;
-            (writing.full.clone(), writing.file.clone())
+            let mut state = self.state.lock();
+            state.dirty = false;
+            (state.unsynced_full_files.clone(), state.file.clone())
         };
         let synced = join_all(full.iter().chain([&current]).map(|file| file.sync())).await;
         let synced = synced.into_iter().collect::<Result<(), DiskFailed>>();
-        let mut writing = self.writing.lock();
+        let mut state = self.state.lock();
         match &synced {
             // Removes only the files that were full before the sync: others may have been written to since. Compares
             // the files themselves, not their places in the list: another sync may have shortened it.
-            Ok(()) => writing.full.retain(|file| !full.iter().any(|known| Arc::ptr_eq(known, file))),
-            Err(why) if writing.failed.is_none() => {
+            Ok(()) => state.unsynced_full_files.retain(|file| !full.iter().any(|known| Arc::ptr_eq(known, file))),
+            Err(why) if state.sync_failure.is_none() => {
                 tracing::error!(%why, "the audit book cannot be written: calls are refused until this node is restarted");
-                writing.failed = Some(why.clone());
-                drop(writing);
-                self.usable.replace(());
+                state.sync_failure = Some(why.clone());
+                drop(state);
+                self.writability_changed.replace(());
             }
             Err(_) => {}
         }
@@ -244,154 +247,172 @@ impl AuditLog {
     }
 
     /// True if nothing can be written now.
-    pub fn failed(&self) -> bool {
-        let writing = self.writing.lock();
-        writing.failed.is_some() || writing.outage.is_some()
+    pub fn is_unwritable(&self) -> bool {
+        let state = self.state.lock();
+        state.sync_failure.is_some() || state.outage.is_some()
     }
 
     /// True if nothing can be written until the node restarts.
     pub fn needs_restart(&self) -> bool {
-        self.writing.lock().failed.is_some()
+        self.state.lock().sync_failure.is_some()
     }
 
     /// True if something was written since the last sync began.
-    pub fn dirty(&self) -> bool {
-        self.writing.lock().dirty
+    pub fn is_dirty(&self) -> bool {
+        self.state.lock().dirty
     }
 
     /// Signs a head over the newest audit record. None if a head covers it already.
-    pub fn sign(&self, key: &SigningKey, now: UnixMs) -> Result<Option<SignedHead>, AuditLogFailed> {
-        let mut writing = self.writing.lock();
-        let newest = writing.writer.position().next - 1;
-        if newest == writing.signed {
+    pub fn sign_head(&self, key: &SigningKey, now: UnixMs) -> Result<Option<SignedHead>, AuditLogFailed> {
+        let mut state = self.state.lock();
+        let newest = state.writer.position().next - 1;
+        if newest == state.last_signed_number {
             return Ok(None);
         }
         let mut frame = Vec::new();
-        let head = writing.writer.sign(key, now, &mut frame);
-        writing.put(&frame)?;
-        (writing.signed, writing.head) = (newest, Some((newest, head.head.hash)));
+        let head = state.writer.append_signed_head(key, now, &mut frame);
+        state.append_frames(&frame)?;
+        (state.last_signed_number, state.head) = (newest, Some((newest, head.head.hash)));
         Ok(Some(head))
     }
 
     /// True if the audit log has the audit record that `head` covers, with the same hash. The hash differs if the audit
     /// log was replaced by a new one. Reads the files unless `head` is the newest head.
-    pub fn holds(&self, head: &Head, key: &SigningKey) -> Result<bool, AuditLogFailed> {
+    pub fn contains_head(&self, head: &AuditLogHead, key: &SigningKey) -> Result<bool, AuditLogFailed> {
         let (newest, next) = {
-            let writing = self.writing.lock();
-            (writing.head, writing.writer.position().next)
+            let state = self.state.lock();
+            (state.head, state.writer.position().next)
         };
         let wanted = (head.number, head.hash);
-        Ok(head.number < next && (newest == Some(wanted) || self.is_in_the_files(wanted, key, head)?))
+        Ok(head.number < next && (newest == Some(wanted) || self.files_contain_head(wanted, key, head)?))
     }
 
-    fn is_in_the_files(&self, wanted: (u64, Digest), key: &SigningKey, head: &Head) -> Result<bool, AuditLogFailed> {
-        let mut searched = self.searched.lock();
-        if let Some((_, found)) = searched.filter(|(of, _)| *of == wanted) {
+    fn files_contain_head(
+        &self,
+        wanted: (u64, Digest),
+        key: &SigningKey,
+        head: &AuditLogHead,
+    ) -> Result<bool, AuditLogFailed> {
+        let mut last_lookup = self.last_head_lookup.lock();
+        if let Some((_, found)) = last_lookup.filter(|(cached, _)| *cached == wanted) {
             return Ok(found);
         }
-        let found = reopen::holds(&*self.disk, key, head)?;
-        *searched = Some((wanted, found));
+        let found = reopen::files_contain_head(&*self.disk, key, head)?;
+        *last_lookup = Some((wanted, found));
         Ok(found)
     }
 
-    pub fn position(&self) -> Position {
-        *self.writing.lock().writer.position()
+    pub fn position(&self) -> AuditLogPosition {
+        *self.state.lock().writer.position()
     }
 
     /// Hashes of the intents that the files read at startup show as accepted.
-    pub fn intents(&self) -> BTreeSet<Digest> {
-        self.writing.lock().intents.clone()
+    pub fn accepted_intents(&self) -> BTreeSet<Digest> {
+        self.state.lock().intents.clone()
     }
 
     /// Number of audit records that no signed head covers yet.
-    pub fn unsigned(&self) -> u64 {
-        let writing = self.writing.lock();
-        writing.writer.position().next - 1 - writing.signed
+    pub fn unsigned_record_count(&self) -> u64 {
+        let state = self.state.lock();
+        state.writer.position().next - 1 - state.last_signed_number
     }
 
     /// Notifies with the number of the newest audit record.
-    pub fn follow(&self) -> watch::Receiver<u64> {
+    pub fn subscribe_to_records(&self) -> watch::Receiver<u64> {
         self.newest.subscribe()
     }
 
     /// Audit records in memory from number `from` on, in order. The first may have a higher number: older ones are only
     /// in the files.
-    pub fn last(&self, from: u64) -> Vec<Arc<AuditRecord>> {
-        self.writing.lock().last.iter().filter(|page| page.number >= from).cloned().collect()
+    pub fn recent_records(&self, from: u64) -> Vec<Arc<AuditRecord>> {
+        self.state.lock().recent.iter().filter(|record| record.number >= from).cloned().collect()
     }
 }
 
-impl Writing {
-    fn begin(disk: &dyn Disk, at: Position, file_number: u64) -> Result<Self, AuditLogFailed> {
-        let name = name(file_number);
-        let file = disk.open(&name)?;
+impl WriterState {
+    fn create_file(disk: &dyn Disk, position: AuditLogPosition, file_number: u64) -> Result<Self, AuditLogFailed> {
+        let name = file_name(file_number);
+        let file = disk.open_file(&name)?;
         let mut frame = Vec::new();
-        let writer = AuditLogWriter::begin(at, &mut frame);
-        if let Err(why) = file.append(&frame) {
+        let writer = AuditLogWriter::begin_file(position, &mut frame);
+        if let Err(error) = file.append(&frame) {
             // An empty file would be taken for the end of the audit log.
             drop(file);
-            disk.remove(&name)?;
-            return Err(why.into());
+            disk.remove_file(&name)?;
+            return Err(error.into());
         }
-        let (bytes, last) = (frame.len() as u64, VecDeque::new());
-        let (signed, failed, intents) = (at.next - 1, None, BTreeSet::new());
-        let (full, head) = (Vec::new(), None);
+        let (bytes, recent) = (frame.len() as u64, VecDeque::new());
+        let (last_signed_number, sync_failure, intents) = (position.next - 1, None, BTreeSet::new());
+        let (unsynced_full_files, head) = (Vec::new(), None);
         let outage = None;
-        Ok(Writing { writer, file, full, file_number, bytes, dirty: true, signed, head, failed, outage, last, intents })
+        Ok(WriterState {
+            writer,
+            file,
+            unsynced_full_files,
+            file_number,
+            bytes,
+            dirty: true,
+            last_signed_number,
+            head,
+            sync_failure,
+            outage,
+            recent,
+            intents,
+        })
     }
 
-    fn go_on(ended: reopen::Ended) -> Self {
-        Writing {
-            writer: AuditLogWriter::resume(ended.at),
-            file: ended.file,
-            full: Vec::new(),
-            file_number: ended.file_number,
-            bytes: ended.bytes,
+    fn resume(log_end: reopen::AuditLogEnd) -> Self {
+        WriterState {
+            writer: AuditLogWriter::resume(log_end.position),
+            file: log_end.file,
+            unsynced_full_files: Vec::new(),
+            file_number: log_end.file_number,
+            bytes: log_end.bytes,
             dirty: false,
-            signed: ended.signed,
-            head: ended.head,
-            failed: None,
+            last_signed_number: log_end.last_signed_number,
+            head: log_end.head,
+            sync_failure: None,
             outage: None,
-            last: ended.last,
-            intents: ended.intents,
+            recent: log_end.recent,
+            intents: log_end.intents,
         }
     }
 
     /// Appends audit records and returns the number of the last. If the append fails, they wait for
     /// [`AuditLog::retry_unwritten`].
-    fn append(&mut self, pages: impl IntoIterator<Item = AuditRecord>) -> Result<u64, AuditLogFailed> {
+    fn append(&mut self, records: impl IntoIterator<Item = AuditRecord>) -> Result<u64, AuditLogFailed> {
         if let Some(outage) = &mut self.outage {
-            pages.into_iter().for_each(|page| outage.keep(page));
-            return Err(outage.why.clone().into());
+            records.into_iter().for_each(|record| outage.add_record(record));
+            return Err(outage.error.clone().into());
         }
-        let mut pages: Vec<AuditRecord> = pages.into_iter().collect();
-        let written = self.append_whole(&mut pages);
+        let mut records: Vec<AuditRecord> = records.into_iter().collect();
+        let written = self.append_atomically(&mut records);
         match &written {
-            Ok(_) => pages.into_iter().for_each(|page| keep(&mut self.last, Arc::new(page))),
-            Err(_) if self.failed.is_some() => {}
+            Ok(_) => records.into_iter().for_each(|record| push_recent(&mut self.recent, Arc::new(record))),
+            Err(_) if self.sync_failure.is_some() => {}
             Err(why) => {
                 tracing::error!(%why, "the audit book cannot be written, so calls are refused: make room on the disk of the data \
                     folder, and they are answered again");
-                self.outage = Some(Outage::begin(why.clone(), pages));
+                self.outage = Some(Outage::new(why.clone(), records));
             }
         }
         Ok(written?)
     }
 
     /// Numbers and appends audit records: all of them, or none.
-    fn append_whole(&mut self, pages: &mut [AuditRecord]) -> Result<u64, DiskFailed> {
+    fn append_atomically(&mut self, records: &mut [AuditRecord]) -> Result<u64, DiskFailed> {
         let (before, mut frames) = (self.writer.clone(), Vec::with_capacity(FRAME_BYTES));
-        pages.iter_mut().for_each(|page| self.writer.append(page, &mut frames));
-        if let Err(why) = self.put(&frames) {
+        records.iter_mut().for_each(|record| self.writer.append(record, &mut frames));
+        if let Err(error) = self.append_frames(&frames) {
             self.writer = before;
-            return Err(why);
+            return Err(error);
         }
         Ok(self.writer.position().next - 1)
     }
 
-    fn put(&mut self, frame: &[u8]) -> Result<(), DiskFailed> {
-        if let Some(why) = &self.failed {
-            return Err(why.clone());
+    fn append_frames(&mut self, frame: &[u8]) -> Result<(), DiskFailed> {
+        if let Some(error) = &self.sync_failure {
+            return Err(error.clone());
         }
         self.file.append(frame)?;
         self.bytes += frame.len() as u64;
@@ -399,32 +420,41 @@ impl Writing {
         Ok(())
     }
 
-    fn turn_over(&mut self, disk: &dyn Disk, at: Position) -> Result<(), AuditLogFailed> {
-        let next = Writing::begin(disk, at, self.file_number + 1)?;
-        let mut full = std::mem::take(&mut self.full);
-        full.push(self.file.clone());
-        let (last, intents) = (std::mem::take(&mut self.last), std::mem::take(&mut self.intents));
-        let (failed, outage) = (self.failed.take(), self.outage.take());
-        *self = Writing { last, intents, full, failed, outage, signed: self.signed, head: self.head, ..next };
+    fn rotate_file(&mut self, disk: &dyn Disk, position: AuditLogPosition) -> Result<(), AuditLogFailed> {
+        let next = WriterState::create_file(disk, position, self.file_number + 1)?;
+        let mut unsynced_full_files = std::mem::take(&mut self.unsynced_full_files);
+        unsynced_full_files.push(self.file.clone());
+        let (recent, intents) = (std::mem::take(&mut self.recent), std::mem::take(&mut self.intents));
+        let (sync_failure, outage) = (self.sync_failure.take(), self.outage.take());
+        *self = WriterState {
+            recent,
+            intents,
+            unsynced_full_files,
+            sync_failure,
+            outage,
+            last_signed_number: self.last_signed_number,
+            head: self.head,
+            ..next
+        };
         Ok(())
     }
 }
 
-fn name(file_number: u64) -> String {
-    format!("{PREFIX}{file_number:010}")
+fn file_name(file_number: u64) -> String {
+    format!("{FILE_NAME_PREFIX}{file_number:010}")
 }
 
 /// Adds an audit record to a batch. Records that differ only in time are merged into one with a count.
-fn gather(pages: &mut Vec<AuditRecord>, page: AuditRecord) {
-    match pages.iter_mut().rev().find(|other| other.is_like(&page)) {
-        Some(other) => other.count += page.count,
-        None => pages.push(page),
+fn merge_or_push(records: &mut Vec<AuditRecord>, record: AuditRecord) {
+    match records.iter_mut().rev().find(|other| other.can_merge_with(&record)) {
+        Some(other) => other.count += record.count,
+        None => records.push(record),
     }
 }
 
-fn keep<P>(last: &mut VecDeque<P>, page: P) {
-    if last.len() == RECORDS_KEPT {
-        last.pop_front();
+fn push_recent<P>(recent: &mut VecDeque<P>, record: P) {
+    if recent.len() == RECENT_RECORDS_MAX {
+        recent.pop_front();
     }
-    last.push_back(page);
+    recent.push_back(record);
 }

@@ -1,7 +1,7 @@
 //! Audit records that could not be written to the disk. They stay in memory until a write succeeds.
 
-use super::gather;
-use claviger_core::audit::{AuditRecord, OutcomeWord};
+use super::merge_or_push;
+use claviger_core::audit::{AuditRecord, OutcomeCode};
 use claviger_core::error::UnavailableKind;
 use claviger_core::name::TxnId;
 use claviger_env::disk::DiskFailed;
@@ -13,27 +13,27 @@ const UNWRITTEN_MAX: usize = 4_096;
 /// A period in which the audit log cannot be written.
 pub(super) struct Outage {
     /// The first error of the disk.
-    pub why: DiskFailed,
+    pub error: DiskFailed,
     /// Audit records that still have to be written, in order.
-    pub pages: Vec<AuditRecord>,
+    pub records: Vec<AuditRecord>,
 }
 
 impl Outage {
-    pub fn begin(why: DiskFailed, pages: Vec<AuditRecord>) -> Self {
-        Outage { why, pages }
+    pub fn new(error: DiskFailed, records: Vec<AuditRecord>) -> Self {
+        Outage { error, records }
     }
 
     /// Keeps one more audit record. Those that differ only in time become one with a count.
-    pub fn keep(&mut self, page: AuditRecord) {
-        let refused = page.outcome == OutcomeWord::Unavailable(UnavailableKind::AuditLogFull);
-        if !refused || self.pages.len() < UNWRITTEN_MAX {
-            gather(&mut self.pages, page);
+    pub fn add_record(&mut self, record: AuditRecord) {
+        let refused = record.outcome == OutcomeCode::Unavailable(UnavailableKind::AuditLogFull);
+        if !refused || self.records.len() < UNWRITTEN_MAX {
+            merge_or_push(&mut self.records, record);
         }
     }
 
     /// The accepted transactions whose outcome is in these audit records.
-    pub fn closed(&self) -> Vec<TxnId> {
-        let done = |page: &&AuditRecord| page.outcome == OutcomeWord::Ok && page.intent.is_some();
-        self.pages.iter().filter(done).filter_map(|page| page.txn).collect()
+    pub fn accepted_txns(&self) -> Vec<TxnId> {
+        let is_accepted = |record: &&AuditRecord| record.outcome == OutcomeCode::Ok && record.intent.is_some();
+        self.records.iter().filter(is_accepted).filter_map(|record| record.txn).collect()
     }
 }

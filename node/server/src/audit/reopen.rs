@@ -5,9 +5,10 @@
 //! signed head follows the truncation, the audit log is refused: there is a sync between two heads, so a crash cannot
 //! have caused it.
 
-use super::{AuditLogFailed, PREFIX, keep};
+use super::{AuditLogFailed, FILE_NAME_PREFIX, push_recent};
 use claviger_core::audit::{
-    AuditLogBroken, AuditLogReader, AuditLogSummary, AuditLogWhy, AuditRecord, Head, OutcomeWord, Position,
+    AuditLogError, AuditLogErrorKind, AuditLogHead, AuditLogPosition, AuditLogReader, AuditLogSummary, AuditRecord,
+    OutcomeCode,
 };
 use claviger_core::crypto::SigningKey;
 use claviger_core::name::Digest;
@@ -20,148 +21,163 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Most files that are read, counted from the newest. Fewer than this are created between two syncs.
 const FILES_MAX: usize = 16;
 /// A file of this size was synced many times before the next was begun, so the files before it need not be read.
-const LONG_BYTES: u64 = 1 << 20;
+const LONG_FILE_BYTES: u64 = 1 << 20;
 
 /// The end of the audit log, where writing continues.
-pub struct Ended {
+pub struct AuditLogEnd {
     pub file: Arc<dyn AppendFile>,
     pub file_number: u64,
     pub bytes: u64,
-    pub at: Position,
+    pub position: AuditLogPosition,
     /// Number of the last audit record that a head covers. Without a head, the number before the first audit record
     /// read.
-    pub signed: u64,
+    pub last_signed_number: u64,
     /// Number and hash of the audit record that the newest head in these files covers.
     pub head: Option<(u64, Digest)>,
-    pub last: VecDeque<Arc<AuditRecord>>,
+    pub recent: VecDeque<Arc<AuditRecord>>,
     pub intents: BTreeSet<Digest>,
 }
 
 /// One file, read to its end.
-struct Read {
+struct ScannedFile {
     name: String,
     file: Arc<dyn AppendFile>,
     summary: AuditLogSummary,
-    pages: VecDeque<AuditRecord>,
+    records: VecDeque<AuditRecord>,
     intents: BTreeSet<Digest>,
 }
 
 /// Reads the end of the audit log. None if there is no audit log yet.
-pub fn reopen(disk: &dyn Disk, key: &SigningKey) -> Result<Option<Ended>, AuditLogFailed> {
+pub fn recover_log_end(disk: &dyn Disk, key: &SigningKey) -> Result<Option<AuditLogEnd>, AuditLogFailed> {
     let mut files = VecDeque::new();
-    let mut names = names(disk)?;
+    let mut names = file_names(disk)?;
     while let Some(name) = names.pop() {
-        files.push_front(Read::all(disk, name, AuditLogReader::new(key.public(), None))?);
-        let looked_far = files.len() > 1 && files[0].summary.whole_bytes >= LONG_BYTES;
+        files.push_front(ScannedFile::scan(disk, name, AuditLogReader::new(key.public_key(), None))?);
+        let looked_far = files.len() > 1 && files[0].summary.whole_bytes >= LONG_FILE_BYTES;
         if looked_far || files.len() == FILES_MAX {
             break;
         }
     }
-    let whole = whole(&files)?;
-    let gone: Vec<Read> = files.drain(whole..).collect();
-    if gone.iter().map(|file| file.summary.heads).sum::<u64>() > 1 {
-        return Err(broken(files.back(), AuditLogWhy::TornInside));
+    let contiguous = count_contiguous_files(&files)?;
+    let after_cut: Vec<ScannedFile> = files.drain(contiguous..).collect();
+    if after_cut.iter().map(|file| file.summary.heads).sum::<u64>() > 1 {
+        return Err(broken_log_error(files.back(), AuditLogErrorKind::TornInside));
     }
-    for Read { name, file, .. } in gone.into_iter().rev() {
+    for ScannedFile { name, file, .. } in after_cut.into_iter().rev() {
         tracing::warn!(file = name, "removed an audit file, as a crash had cut off the one before it");
         // The file must be closed before it can be removed.
         drop(file);
-        disk.remove(&name)?;
+        disk.remove_file(&name)?;
     }
-    ended(files)
+    repair_log_end(files)
 }
 
 /// Names of the audit log's files, oldest first.
-pub fn names(disk: &dyn Disk) -> Result<Vec<String>, AuditLogFailed> {
-    let mut names: Vec<String> = disk.files()?.into_iter().filter(|name| number(name).is_some()).collect();
+pub fn file_names(disk: &dyn Disk) -> Result<Vec<String>, AuditLogFailed> {
+    let mut names: Vec<String> =
+        disk.list_files()?.into_iter().filter(|name| parse_file_number(name).is_some()).collect();
     names.sort_unstable();
     Ok(names)
 }
 
 /// Numbers of the audit log's files, in ascending order.
-pub fn numbers(disk: &dyn Disk) -> Result<Vec<u64>, AuditLogFailed> {
-    Ok(names(disk)?.iter().filter_map(|name| number(name)).collect())
+pub fn file_numbers(disk: &dyn Disk) -> Result<Vec<u64>, AuditLogFailed> {
+    Ok(file_names(disk)?.iter().filter_map(|name| parse_file_number(name)).collect())
 }
 
 /// True if the files have the audit record that `head` covers, with the same hash, and all audit records after it.
-pub fn holds(disk: &dyn Disk, key: &SigningKey, head: &Head) -> Result<bool, AuditLogFailed> {
-    let (mut names, mut after) = (names(disk)?, None::<Position>);
+pub fn files_contain_head(disk: &dyn Disk, key: &SigningKey, head: &AuditLogHead) -> Result<bool, AuditLogFailed> {
+    let (mut names, mut after) = (file_names(disk)?, None::<AuditLogPosition>);
     while let Some(name) = names.pop() {
-        let reader = AuditLogReader::new(key.public(), None).seeking(head.number);
-        let AuditLogSummary { position, begins, first, found, .. } = Read::all(disk, name, reader)?.summary;
-        let place = |at: Position| (at.next, at.hash);
-        if after.is_some() && position.map(place) != after.map(place) {
+        let reader = AuditLogReader::new(key.public_key(), None).with_sought_record(head.number);
+        let AuditLogSummary { position, start_position, first, sought_hash, .. } =
+            ScannedFile::scan(disk, name, reader)?.summary;
+        let chain_point = |at: AuditLogPosition| (at.next, at.hash);
+        if after.is_some() && position.map(chain_point) != after.map(chain_point) {
             return Ok(false);
         }
-        if found.is_some() || first <= head.number {
-            return Ok(found == Some(head.hash));
+        if sought_hash.is_some() || first <= head.number {
+            return Ok(sought_hash == Some(head.hash));
         }
-        after = begins;
+        after = start_position;
     }
     Ok(false)
 }
 
 /// The ten digits in a file's name. None if the file does not belong to the audit log.
-fn number(name: &str) -> Option<u64> {
-    let digits = name.strip_prefix(PREFIX).filter(|rest| rest.len() == 10)?;
+fn parse_file_number(name: &str) -> Option<u64> {
+    let digits = name.strip_prefix(FILE_NAME_PREFIX).filter(|rest| rest.len() == 10)?;
     digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
 }
 
 /// Number of files, from the oldest on, that follow each other without a cut.
-fn whole(files: &VecDeque<Read>) -> Result<usize, AuditLogFailed> {
+fn count_contiguous_files(files: &VecDeque<ScannedFile>) -> Result<usize, AuditLogFailed> {
     for (n, file) in files.iter().enumerate() {
         let Some(end) = file.summary.position else { return Ok(n) };
         let Some(next) = files.get(n + 1) else { return Ok(n + 1) };
-        let Some(start) = next.summary.begins else { return Ok(n + 1) };
+        let Some(start) = next.summary.start_position else { return Ok(n + 1) };
         if file.summary.torn || start.next > end.next {
             return Ok(n + 1);
         }
         if (start.next, start.hash) != (end.next, end.hash) {
-            return Err(broken(Some(next), AuditLogWhy::Gap));
+            return Err(broken_log_error(Some(next), AuditLogErrorKind::Gap));
         }
     }
     Ok(files.len())
 }
 
-fn broken(file: Option<&Read>, why: AuditLogWhy) -> AuditLogFailed {
-    let page = file.and_then(|file| file.summary.position).map_or(1, |at| at.next);
-    AuditLogFailed::Broken(AuditLogBroken { page, byte: file.map_or(0, |file| file.summary.whole_bytes), why })
+fn broken_log_error(file: Option<&ScannedFile>, reason: AuditLogErrorKind) -> AuditLogFailed {
+    let record_number = file.and_then(|file| file.summary.position).map_or(1, |at| at.next);
+    AuditLogFailed::Broken(AuditLogError {
+        record: record_number,
+        offset: file.map_or(0, |file| file.summary.whole_bytes),
+        kind: reason,
+    })
 }
 
-fn ended(mut files: VecDeque<Read>) -> Result<Option<Ended>, AuditLogFailed> {
-    let (mut last, mut intents) = (VecDeque::new(), BTreeSet::new());
+fn repair_log_end(mut files: VecDeque<ScannedFile>) -> Result<Option<AuditLogEnd>, AuditLogFailed> {
+    let (mut recent, mut intents) = (VecDeque::new(), BTreeSet::new());
     // The audit records before the first file read were signed long ago.
-    let mut signed = files.front().map_or(0, |file| file.summary.first - 1);
+    let mut last_signed_number = files.front().map_or(0, |file| file.summary.first - 1);
     let mut head = None;
     for file in &mut files {
-        file.pages.drain(..).for_each(|page| keep(&mut last, Arc::new(page)));
+        file.records.drain(..).for_each(|record| push_recent(&mut recent, Arc::new(record)));
         intents.append(&mut file.intents);
-        signed = file.summary.head.map_or(signed, |head| head.head.number);
+        last_signed_number = file.summary.head.map_or(last_signed_number, |head| head.head.number);
         head = file.summary.head.map(|signed| (signed.head.number, signed.head.hash)).or(head);
     }
-    let Some(Read { name, file, summary, .. }) = files.pop_back() else { return Ok(None) };
-    let Some(at) = summary.position else { return Ok(None) };
+    let Some(ScannedFile { name, file, summary, .. }) = files.pop_back() else { return Ok(None) };
+    let Some(position) = summary.position else { return Ok(None) };
     if summary.torn {
         tracing::warn!(
             file = name,
             left_bytes = summary.whole_bytes,
             "removed an incomplete record at the end of the audit book"
         );
-        file.cut(summary.whole_bytes)?;
+        file.truncate(summary.whole_bytes)?;
     }
-    let file_number = number(&name).expect("only such names were taken");
-    Ok(Some(Ended { file, file_number, bytes: summary.whole_bytes, at, signed, head, last, intents }))
+    let file_number = parse_file_number(&name).expect("only such names were taken");
+    Ok(Some(AuditLogEnd {
+        file,
+        file_number,
+        bytes: summary.whole_bytes,
+        position,
+        last_signed_number,
+        head,
+        recent,
+        intents,
+    }))
 }
 
-impl Read {
-    fn all(disk: &dyn Disk, name: String, mut reader: AuditLogReader) -> Result<Read, AuditLogFailed> {
-        let file = disk.open(&name)?;
-        let (mut pages, mut intents) = (VecDeque::new(), BTreeSet::new());
-        let mut each = |page: AuditRecord| {
+impl ScannedFile {
+    fn scan(disk: &dyn Disk, name: String, mut reader: AuditLogReader) -> Result<ScannedFile, AuditLogFailed> {
+        let file = disk.open_file(&name)?;
+        let (mut records, mut intents) = (VecDeque::new(), BTreeSet::new());
+        let mut on_record = |record: AuditRecord| {
             // Only the outcome `ok` is final. A change that was answered with an error may still have been accepted
             // later.
-            intents.extend(page.intent.filter(|_| page.outcome == OutcomeWord::Ok));
-            keep(&mut pages, page);
+            intents.extend(record.intent.filter(|_| record.outcome == OutcomeCode::Ok));
+            push_recent(&mut records, record);
         };
         let mut offset = 0;
         loop {
@@ -170,9 +186,9 @@ impl Read {
                 break;
             }
             offset += chunk.len() as u64;
-            reader.feed(&chunk, &mut each).map_err(AuditLogFailed::Broken)?;
+            reader.feed(&chunk, &mut on_record).map_err(AuditLogFailed::Broken)?;
         }
         let summary = reader.finish();
-        Ok(Read { name, file, summary, pages, intents })
+        Ok(ScannedFile { name, file, summary, records, intents })
     }
 }

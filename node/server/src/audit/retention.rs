@@ -19,12 +19,17 @@ pub struct OldFiles {
 
 impl AuditLog {
     /// Files whose audit records are all from `time` or before, and numbered below `head`. Never the newest file.
-    pub fn old_files(&self, time: UnixMs, head: u64, key: &SigningKey) -> Result<Option<OldFiles>, AuditLogFailed> {
-        let names = reopen::names(&*self.disk)?;
+    pub fn find_old_files(
+        &self,
+        time: UnixMs,
+        head: u64,
+        key: &SigningKey,
+    ) -> Result<Option<OldFiles>, AuditLogFailed> {
+        let names = reopen::file_names(&*self.disk)?;
         let mut old = OldFiles { names: Vec::new(), last_record: 0 };
         for pair in names.windows(2) {
             // All audit records of a file are older than the first of the next file.
-            match first_record(&*self.disk, &pair[1], key)? {
+            match read_first_record(&*self.disk, &pair[1], key)? {
                 Some(next) if next.time <= time && next.number <= head => {
                     old.names.push(pair[0].clone());
                     old.last_record = next.number - 1;
@@ -36,33 +41,33 @@ impl AuditLog {
     }
 
     /// Removes files, oldest first, so that a failure leaves no gap between the others.
-    pub fn remove(&self, old: &OldFiles) -> Result<(), AuditLogFailed> {
-        old.names.iter().try_for_each(|name| self.disk.remove(name))?;
+    pub fn remove_old_files(&self, old: &OldFiles) -> Result<(), AuditLogFailed> {
+        old.names.iter().try_for_each(|name| self.disk.remove_file(name))?;
         Ok(())
     }
 
     /// Begins a new file if the newest has audit records from `time` or before: only whole files can be removed.
-    pub fn begin_file_after(&self, time: UnixMs, key: &SigningKey) -> Result<(), AuditLogFailed> {
-        let newest = super::name(self.writing.lock().file_number);
-        if first_record(&*self.disk, &newest, key)?.is_some_and(|page| page.time <= time) {
-            let mut writing = self.writing.lock();
-            let at = *writing.writer.position();
-            writing.turn_over(&*self.disk, at)?;
+    pub fn rotate_file_if_older_than(&self, time: UnixMs, key: &SigningKey) -> Result<(), AuditLogFailed> {
+        let newest = super::file_name(self.state.lock().file_number);
+        if read_first_record(&*self.disk, &newest, key)?.is_some_and(|record| record.time <= time) {
+            let mut state = self.state.lock();
+            let position = *state.writer.position();
+            state.rotate_file(&*self.disk, position)?;
         }
         Ok(())
     }
 }
 
 /// The first audit record of a file. None if it has none yet.
-pub(super) fn first_record(
+pub(super) fn read_first_record(
     disk: &dyn Disk,
     name: &str,
     key: &SigningKey,
 ) -> Result<Option<AuditRecord>, AuditLogFailed> {
-    let beginning = disk.open(name)?.read_at(0, BEGINNING_BYTES)?;
-    let (mut reader, mut first) = (AuditLogReader::new(key.public(), None), None);
-    let read = reader.feed(&beginning, &mut |page| {
-        first.get_or_insert(page);
+    let beginning = disk.open_file(name)?.read_at(0, BEGINNING_BYTES)?;
+    let (mut reader, mut first) = (AuditLogReader::new(key.public_key(), None), None);
+    let read = reader.feed(&beginning, &mut |record| {
+        first.get_or_insert(record);
     });
     read.map_err(AuditLogFailed::Broken)?;
     Ok(first)

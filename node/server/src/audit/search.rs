@@ -1,8 +1,8 @@
 //! Searches the files of the audit log. Each call reads a bounded part of them, and returns a cursor for the next call.
 
-use super::retention::first_record;
-use super::{AuditLog, AuditLogFailed, name, reopen};
-use claviger_core::audit::{AuditLogReader, AuditRecord, Position, RecordFilter};
+use super::retention::read_first_record;
+use super::{AuditLog, AuditLogFailed, file_name, reopen};
+use claviger_core::audit::{AuditLogPosition, AuditLogReader, AuditRecord, RecordFilter};
 use claviger_core::codec::{Canonical, Malformed, Reader, Writer};
 use claviger_core::crypto::SigningKey;
 use claviger_core::name::NodeId;
@@ -17,36 +17,36 @@ const BYTES_READ_MAX: usize = 16 << 20;
 const PIECE_BYTES: usize = 64 << 10;
 /// Records are ordered by when they were written, not by their timestamps: a node's clock may have been set back. A
 /// search tolerates a step back of this many milliseconds at most.
-const SET_BACK_MS: u64 = 86_400_000;
+const CLOCK_SET_BACK_MS_MAX: u64 = 86_400_000;
 
 /// Where a search continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SearchPlace {
+pub struct SearchCursor {
     file: u64,
     /// The position after the last record read, and its offset in the file in bytes. None at the beginning of the file.
-    inside: Option<(Position, u64)>,
+    position_in_file: Option<(AuditLogPosition, u64)>,
 }
 
-impl SearchPlace {
+impl SearchCursor {
     /// True if this cursor can belong to the audit log of `node`.
-    pub fn is_of(&self, node: NodeId) -> bool {
-        self.inside.is_none_or(|(at, _)| at.node == node)
+    pub fn belongs_to(&self, node: NodeId) -> bool {
+        self.position_in_file.is_none_or(|(at, _)| at.node == node)
     }
 }
 
-impl Canonical for SearchPlace {
+impl Canonical for SearchCursor {
     fn write(&self, w: &mut Writer) {
         w.u64(self.file);
-        let Some((at, byte)) = &self.inside else { return };
+        let Some((at, byte)) = &self.position_in_file else { return };
         at.write(w.u64(*byte));
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let file = r.u64()?;
-        let inside = match r.u64() {
-            Ok(byte) => Some((Position::read(r)?, byte)),
+        let position_in_file = match r.u64() {
+            Ok(byte) => Some((AuditLogPosition::read(r)?, byte)),
             Err(_) => None,
         };
-        Ok(SearchPlace { file, inside })
+        Ok(SearchCursor { file, position_in_file })
     }
 }
 
@@ -54,9 +54,9 @@ impl Canonical for SearchPlace {
 pub struct FoundRecords {
     pub records: Vec<AuditRecord>,
     /// Number of records read, matching or not.
-    pub looked_at: u64,
+    pub records_scanned: u64,
     /// Where to continue. None if the search is complete.
-    pub next: Option<SearchPlace>,
+    pub next: Option<SearchCursor>,
 }
 
 impl AuditLog {
@@ -67,54 +67,54 @@ impl AuditLog {
     pub async fn search(
         &self,
         filter: &RecordFilter,
-        place: Option<SearchPlace>,
+        cursor: Option<SearchCursor>,
         key: &SigningKey,
     ) -> Result<FoundRecords, AuditLogFailed> {
         let disk = &*self.disk;
-        let files = reopen::numbers(disk)?;
+        let files = reopen::file_numbers(disk)?;
         let newest = files.last().copied();
-        let mut place = match place {
-            Some(place) => place,
-            None => SearchPlace { file: first_file(disk, filter.since, key)?, inside: None },
+        let mut cursor = match cursor {
+            Some(cursor) => cursor,
+            None => SearchCursor { file: first_file_since(disk, filter.since, key)?, position_in_file: None },
         };
-        let ends = filter.until.map(|until| until.plus_ms(SET_BACK_MS));
-        let (mut found, mut left) = (FoundRecords::default(), BYTES_READ_MAX);
-        let mut before = None;
+        let ends = filter.until.map(|until| until.plus_ms(CLOCK_SET_BACK_MS_MAX));
+        let (mut found, mut bytes_left) = (FoundRecords::default(), BYTES_READ_MAX);
+        let mut previous_reader = None;
         for number in files {
             // If retention has removed the file of `cursor`, the search continues in the next one.
-            if number < place.file {
+            if number < cursor.file {
                 continue;
             }
-            let inside = place.inside.take().filter(|_| number == place.file);
-            let file = disk.open(&name(number))?;
-            let mut reader = match (inside, before.take()) {
-                (Some(inside), _) => AuditLogReader::resume(key.public(), inside),
+            let position_in_file = cursor.position_in_file.take().filter(|_| number == cursor.file);
+            let file = disk.open_file(&file_name(number))?;
+            let mut reader = match (position_in_file, previous_reader.take()) {
+                (Some(position_in_file), _) => AuditLogReader::resume(key.public_key(), position_in_file),
                 // Fails if this file does not follow the one before.
                 (None, Some(reader)) => reader,
-                (None, None) => AuditLogReader::new(key.public(), None),
+                (None, None) => AuditLogReader::new(key.public_key(), None),
             };
-            let mut byte = inside.map_or(0, |(_, byte)| byte);
+            let mut byte = position_in_file.map_or(0, |(_, byte)| byte);
             loop {
-                if found.records.len() >= RECORDS_FOUND_MAX || left == 0 {
-                    found.next = Some(SearchPlace { file: number, inside: reader.place() });
+                if found.records.len() >= RECORDS_FOUND_MAX || bytes_left == 0 {
+                    found.next = Some(SearchCursor { file: number, position_in_file: reader.resume_point() });
                     return Ok(found);
                 }
-                let piece = file.read_at(byte, PIECE_BYTES.min(left))?;
+                let piece = file.read_at(byte, PIECE_BYTES.min(bytes_left))?;
                 if piece.is_empty() {
                     break;
                 }
                 byte += piece.len() as u64;
-                left -= piece.len();
-                let (mut over, FoundRecords { records, looked_at, .. }) = (false, &mut found);
-                let mut each = |record: AuditRecord| {
-                    *looked_at += 1;
-                    over |= ends.is_some_and(|ends| record.time >= ends);
+                bytes_left -= piece.len();
+                let (mut is_past_end, FoundRecords { records, records_scanned, .. }) = (false, &mut found);
+                let mut on_record = |record: AuditRecord| {
+                    *records_scanned += 1;
+                    is_past_end |= ends.is_some_and(|ends| record.time >= ends);
                     if filter.matches(&record) {
                         records.push(record);
                     }
                 };
-                reader.feed(&piece, &mut each).map_err(AuditLogFailed::Broken)?;
-                if over {
+                reader.feed(&piece, &mut on_record).map_err(AuditLogFailed::Broken)?;
+                if is_past_end {
                     return Ok(found);
                 }
                 runtime::yield_now().await;
@@ -122,7 +122,7 @@ impl AuditLog {
             // The newest file may end inside a record that is being written. All others must be complete.
             if Some(&number) != newest.as_ref() {
                 reader.next_file().map_err(AuditLogFailed::Broken)?;
-                before = Some(reader);
+                previous_reader = Some(reader);
             }
         }
         Ok(found)
@@ -130,11 +130,11 @@ impl AuditLog {
 }
 
 /// The first file that may have records from `since` on.
-fn first_file(disk: &dyn Disk, since: Option<UnixMs>, key: &SigningKey) -> Result<u64, AuditLogFailed> {
+fn first_file_since(disk: &dyn Disk, since: Option<UnixMs>, key: &SigningKey) -> Result<u64, AuditLogFailed> {
     let Some(since) = since else { return Ok(0) };
-    let since = UnixMs(since.0.saturating_sub(SET_BACK_MS));
-    for number in reopen::numbers(disk)?.into_iter().rev() {
-        if first_record(disk, &name(number), key)?.is_some_and(|page| page.time <= since) {
+    let since = UnixMs(since.0.saturating_sub(CLOCK_SET_BACK_MS_MAX));
+    for number in reopen::file_numbers(disk)?.into_iter().rev() {
+        if read_first_record(disk, &file_name(number), key)?.is_some_and(|record| record.time <= since) {
             return Ok(number);
         }
     }

@@ -10,78 +10,78 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 /// Tags cached at most: this many of key names, and this many of other texts.
-const TAGS_KEPT_MAX: usize = 16_384;
+const CACHED_TAGS_MAX: usize = 16_384;
 
 /// The name that each tag stands for.
 pub(crate) type TagNames = BTreeMap<ResourceTag, String>;
 
 /// The tags that were computed with the keyring since the node was opened.
 #[derive(Default)]
-pub(crate) struct Tags {
-    keys: Kept<KeyName>,
-    others: Kept<String>,
+pub(crate) struct TagCache {
+    keys: TagTable<KeyName>,
+    others: TagTable<String>,
 }
 
-struct Kept<N>(RwLock<Both<N>>);
+struct TagTable<N>(RwLock<TagMaps<N>>);
 
 /// Maps in both directions: a reader who follows the audit log looks up the same few names again and again.
-struct Both<N> {
+struct TagMaps<N> {
     tags: BTreeMap<N, ResourceTag>,
     names: BTreeMap<ResourceTag, N>,
 }
 
-impl<N> Default for Kept<N> {
+impl<N> Default for TagTable<N> {
     fn default() -> Self {
-        Kept(RwLock::new(Both { tags: BTreeMap::new(), names: BTreeMap::new() }))
+        TagTable(RwLock::new(TagMaps { tags: BTreeMap::new(), names: BTreeMap::new() }))
     }
 }
 
-impl Tags {
+impl TagCache {
     /// The tag of a key's name. `keyring` must be the keyring that this cache was created for.
-    pub fn of(&self, keyring: &Keyring, name: &KeyName) -> ResourceTag {
-        self.keys.tag(keyring, name)
+    pub fn tag_of_key(&self, keyring: &Keyring, name: &KeyName) -> ResourceTag {
+        self.keys.get_or_compute_tag(keyring, name)
     }
 
     /// The tag of a text of [`claviger_core::audit::subject`].
-    pub fn of_text(&self, keyring: &Keyring, text: &String) -> ResourceTag {
-        self.others.tag(keyring, text)
+    pub fn tag_of_text(&self, keyring: &Keyring, text: &String) -> ResourceTag {
+        self.others.get_or_compute_tag(keyring, text)
     }
 
     /// Empties the cache, as sealing and opening the node does.
     #[cfg(test)]
-    pub fn forget(&self) {
-        *self.keys.0.write() = Kept::default().0.into_inner();
-        *self.others.0.write() = Kept::default().0.into_inner();
+    pub fn clear(&self) {
+        *self.keys.0.write() = TagTable::default().0.into_inner();
+        *self.others.0.write() = TagTable::default().0.into_inner();
     }
 
     /// The names of those `tags` that are still cached.
-    pub fn names(&self, tags: &BTreeSet<ResourceTag>) -> TagNames {
-        let mut names = self.keys.names(tags);
-        names.append(&mut self.others.names(tags));
+    pub fn names_of_tags(&self, tags: &BTreeSet<ResourceTag>) -> TagNames {
+        let mut names = self.keys.names_of_tags(tags);
+        names.append(&mut self.others.names_of_tags(tags));
         names
     }
 }
 
-impl<N: Ord + Clone + Display> Kept<N> {
-    fn tag(&self, keyring: &Keyring, name: &N) -> ResourceTag {
+impl<N: Ord + Clone + Display> TagTable<N> {
+    fn get_or_compute_tag(&self, keyring: &Keyring, name: &N) -> ResourceTag {
         if let Some(tag) = self.0.read().tags.get(name) {
             return *tag;
         }
         let (key, tag) = keyring.audit_tag(name.to_string().as_bytes());
         let tag = ResourceTag { key, tag };
-        let mut kept = self.0.write();
-        if kept.tags.len() >= TAGS_KEPT_MAX
-            && let Some((_, first)) = kept.tags.pop_first()
+        let mut maps = self.0.write();
+        if maps.tags.len() >= CACHED_TAGS_MAX
+            && let Some((_, first)) = maps.tags.pop_first()
         {
-            kept.names.remove(&first);
+            maps.names.remove(&first);
         }
-        kept.tags.insert(name.clone(), tag);
-        kept.names.insert(tag, name.clone());
+        maps.tags.insert(name.clone(), tag);
+        maps.names.insert(tag, name.clone());
         tag
     }
 
-    fn names(&self, tags: &BTreeSet<ResourceTag>) -> TagNames {
-        let kept = self.0.read();
-        tags.iter().filter_map(|tag| Some((*tag, kept.names.get(tag)?.to_string()))).collect()
+    fn names_of_tags(&self, tags: &BTreeSet<ResourceTag>) -> TagNames {
+        let maps = self.0.read();
+        tags.iter().filter_map(|tag| Some((*tag, maps.names.get(tag)?.to_string()))).collect()
     }
 }

@@ -1,8 +1,10 @@
 //! Reopens and searches audit logs whose files were cut or changed.
 
-use super::reopen::{holds, reopen};
-use super::{AuditLog, AuditLogFailed, PREFIX, Writing};
-use claviger_core::audit::{AuditLogReader, AuditLogWhy, AuditRecord, Head, OutcomeWord, Position, RecordFilter};
+use super::reopen::{files_contain_head, recover_log_end};
+use super::{AuditLog, AuditLogFailed, FILE_NAME_PREFIX, WriterState};
+use claviger_core::audit::{
+    AuditLogErrorKind, AuditLogHead, AuditLogPosition, AuditLogReader, AuditRecord, OutcomeCode, RecordFilter,
+};
 use claviger_core::crypto::SigningKey;
 use claviger_core::error::UnavailableKind;
 use claviger_core::name::{Digest, Lineage, NodeId, TxnId};
@@ -12,229 +14,249 @@ use claviger_env::memory_disk::MemoryDisk;
 use std::sync::Arc;
 
 /// A disk that holds only an audit log.
-struct Shelf(MemoryDisk);
+struct LogDisk(MemoryDisk);
 
-impl Shelf {
+impl LogDisk {
     /// An audit log of three files with two audit records each. A signed head follows each audit record whose number is
     /// in `signed`.
-    fn written(signed: &[u64]) -> Shelf {
-        Shelf::dated(signed, 1)
+    fn with_heads_after(signed: &[u64]) -> LogDisk {
+        LogDisk::with_heads_and_time(signed, 1)
     }
 
-    fn dated(signed: &[u64], time: u64) -> Shelf {
-        let shelf = MemoryDisk::default();
-        let mut writing = Writing::begin(&shelf, Position::first(NodeId(1), None), 1).unwrap();
+    fn with_heads_and_time(signed: &[u64], time: u64) -> LogDisk {
+        let disk = MemoryDisk::default();
+        let mut state = WriterState::create_file(&disk, AuditLogPosition::first(NodeId(1), None), 1).unwrap();
         for number in 1..=6 {
-            writing.append([AuditRecord { time: UnixMs(time), ..page() }]).unwrap();
+            state.append([AuditRecord { time: UnixMs(time), ..sample_record() }]).unwrap();
             if signed.contains(&number) {
                 let mut frame = Vec::new();
-                writing.writer.sign(&key(), UnixMs(number), &mut frame);
-                writing.put(&frame).unwrap();
+                state.writer.append_signed_head(&test_signing_key(), UnixMs(number), &mut frame);
+                state.append_frames(&frame).unwrap();
             }
             if number == 2 || number == 4 {
-                let at = *writing.writer.position();
-                writing.turn_over(&shelf, at).unwrap();
+                let position = *state.writer.position();
+                state.rotate_file(&disk, position).unwrap();
             }
         }
-        Shelf(shelf)
+        LogDisk(disk)
     }
 
     /// A copy with the bytes of one file changed.
-    fn with(&self, file: u64, change: impl FnOnce(&mut Vec<u8>)) -> Shelf {
+    fn with_changed_file(&self, file: u64, change: impl FnOnce(&mut Vec<u8>)) -> LogDisk {
         let mut files = self.0.contents();
-        change(files.get_mut(&format!("{PREFIX}{file:010}")).unwrap());
-        Shelf(MemoryDisk::from_files(files))
+        change(files.get_mut(&format!("{FILE_NAME_PREFIX}{file:010}")).unwrap());
+        LogDisk(MemoryDisk::from_files(files))
     }
 
     fn file_bytes(&self, file: u64) -> usize {
-        self.0.contents()[&format!("{PREFIX}{file:010}")].len()
+        self.0.contents()[&format!("{FILE_NAME_PREFIX}{file:010}")].len()
     }
 
     /// The head that would be signed after audit record `number`.
-    fn head(&self, number: u64) -> Head {
-        let mut reader = AuditLogReader::new(key().public(), None).seeking(number);
+    fn head_after(&self, number: u64) -> AuditLogHead {
+        let mut reader = AuditLogReader::new(test_signing_key().public_key(), None).with_sought_record(number);
         for (n, file) in self.0.contents().values().enumerate() {
             if n > 0 {
                 reader.next_file().unwrap();
             }
             reader.feed(file, &mut |_| {}).unwrap();
         }
-        Head { node: NodeId(1), lineage: None, number, hash: reader.finish().found.unwrap(), time: UnixMs(1) }
+        AuditLogHead {
+            node: NodeId(1),
+            lineage: None,
+            number,
+            hash: reader.finish().sought_hash.unwrap(),
+            time: UnixMs(1),
+        }
     }
 
     /// Number of audit records in the whole audit log. Panics if it does not verify.
-    fn pages(&self) -> u64 {
-        read(&self.0).len() as u64
+    fn verified_record_count(&self) -> u64 {
+        read_all_records(&self.0).len() as u64
     }
 }
 
 /// Reads all audit records. Panics if the audit log does not verify.
-fn read(disk: &MemoryDisk) -> Vec<AuditRecord> {
-    let mut reader = AuditLogReader::new(key().public(), None);
-    let mut pages = Vec::new();
+fn read_all_records(disk: &MemoryDisk) -> Vec<AuditRecord> {
+    let mut reader = AuditLogReader::new(test_signing_key().public_key(), None);
+    let mut records = Vec::new();
     for (n, file) in disk.contents().values().enumerate() {
         if n > 0 {
             reader.next_file().unwrap();
         }
-        reader.feed(file, &mut |page| pages.push(page)).unwrap();
+        reader.feed(file, &mut |record| records.push(record)).unwrap();
     }
     assert!(!reader.finish().torn);
-    pages
+    records
 }
 
-pub(super) fn key() -> SigningKey {
+pub(super) fn test_signing_key() -> SigningKey {
     SigningKey::from_seed(claviger_core::secret::Secret32::copy_from(&[7; 32]).unwrap())
 }
 
-fn page() -> AuditRecord {
-    AuditRecord::bare(NodeId(1), UnixMs(1), OutcomeWord::Ok)
+fn sample_record() -> AuditRecord {
+    AuditRecord::new(NodeId(1), UnixMs(1), OutcomeCode::Ok)
 }
 
 #[test]
-fn only_the_audit_log_that_a_head_was_signed_of_holds_it() {
-    let (audit_log, other) = (Shelf::written(&[1, 5]), Shelf::dated(&[6], 2));
-    let held = |shelf: &Shelf, head: &Head| holds(&shelf.0, &key(), head).unwrap();
+fn head_is_found_only_in_the_audit_log_that_it_was_signed_for() {
+    let (audit_log, other) = (LogDisk::with_heads_after(&[1, 5]), LogDisk::with_heads_and_time(&[6], 2));
+    let contains =
+        |disk: &LogDisk, head: &AuditLogHead| files_contain_head(&disk.0, &test_signing_key(), head).unwrap();
     for number in 1..=6 {
-        let head = audit_log.head(number);
-        assert!(held(&audit_log, &head) && !held(&other, &head), "record {number}");
+        let head = audit_log.head_after(number);
+        assert!(contains(&audit_log, &head) && !contains(&other, &head), "record {number}");
         let without = |file: u64| {
-            Shelf(MemoryDisk::from_files({
+            LogDisk(MemoryDisk::from_files({
                 let mut files = audit_log.0.contents();
-                files.remove(&format!("{PREFIX}{file:010}"));
+                files.remove(&format!("{FILE_NAME_PREFIX}{file:010}"));
                 files
             }))
         };
-        assert_eq!(held(&without(1), &head), number > 2, "records 1 and 2 are in the first file");
-        assert_eq!(held(&without(2), &head), number > 4, "records before a gap do not count");
-        assert_eq!(held(&without(3), &head), number < 5);
+        assert_eq!(contains(&without(1), &head), number > 2, "records 1 and 2 are in the first file");
+        assert_eq!(contains(&without(2), &head), number > 4, "records before a gap do not count");
+        assert_eq!(contains(&without(3), &head), number < 5);
     }
-    assert!(!held(&audit_log, &Head { number: 7, ..audit_log.head(6) }));
+    assert!(!contains(&audit_log, &AuditLogHead { number: 7, ..audit_log.head_after(6) }));
 }
 
 #[test]
-fn a_cut_anywhere_leaves_an_audit_log_that_goes_on_and_verifies() {
-    let whole = Shelf::written(&[1]);
+fn audit_log_truncated_anywhere_resumes_and_verifies() {
+    let whole = LogDisk::with_heads_after(&[1]);
     for file in 1..=3 {
         for length in 0..whole.file_bytes(file) {
-            let shelf = whole.with(file, |bytes| bytes.truncate(length));
-            let kept = match reopen(&shelf.0, &key()).unwrap() {
-                Some(ended) => {
-                    let kept = ended.at.next - 1;
-                    Writing::go_on(ended).append([page()]).unwrap();
+            let disk = whole.with_changed_file(file, |bytes| bytes.truncate(length));
+            let kept = match recover_log_end(&disk.0, &test_signing_key()).unwrap() {
+                Some(log_end) => {
+                    let kept = log_end.position.next - 1;
+                    WriterState::resume(log_end).append([sample_record()]).unwrap();
                     kept
                 }
                 None => continue, // not even the beginning of the first file is left
             };
             let least = 2 * (file - 1);
             assert!((least..=least + 2).contains(&kept), "file {file} cut at {length}: {kept} records");
-            assert_eq!(shelf.pages(), kept + 1, "file {file} cut at {length}");
+            assert_eq!(disk.verified_record_count(), kept + 1, "file {file} cut at {length}");
         }
     }
 }
 
 #[test]
-fn a_cut_with_two_heads_behind_it_is_refused() {
-    let shelf = |signed: &[u64]| Shelf::written(signed).with(1, |bytes| bytes.truncate(bytes.len() - 1));
-    assert!(reopen(&shelf(&[3]).0, &key()).is_ok(), "that record and its head were never durable");
+fn truncation_before_two_signed_heads_is_refused() {
+    let disk = |signed: &[u64]| {
+        LogDisk::with_heads_after(signed).with_changed_file(1, |bytes| bytes.truncate(bytes.len() - 1))
+    };
+    assert!(recover_log_end(&disk(&[3]).0, &test_signing_key()).is_ok(), "that record and its head were never durable");
     for signed in [[3, 4], [4, 6], [5, 6]] {
-        let refused = reopen(&shelf(&signed).0, &key());
-        let why = refused.err().map(|why| match why {
-            AuditLogFailed::Broken(broken) => broken.why,
-            AuditLogFailed::Disk(why) => panic!("{why}"),
+        let refused = recover_log_end(&disk(&signed).0, &test_signing_key());
+        let error = refused.err().map(|error| match error {
+            AuditLogFailed::Broken(broken) => broken.kind,
+            AuditLogFailed::Disk(error) => panic!("{error}"),
         });
-        assert_eq!(why, Some(AuditLogWhy::TornInside), "heads after {signed:?}");
+        assert_eq!(error, Some(AuditLogErrorKind::TornInside), "heads after {signed:?}");
     }
 }
 
 #[test]
-fn a_changed_byte_is_refused_or_cut_off_and_never_believed() {
-    let whole = Shelf::written(&[2, 4, 6]);
+fn changed_byte_is_refused_or_truncated_and_never_accepted() {
+    let whole = LogDisk::with_heads_after(&[2, 4, 6]);
     for file in 1..=3 {
         for at in 0..whole.file_bytes(file) {
-            let shelf = whole.with(file, |bytes| bytes[at] ^= 0x10);
-            if let Ok(Some(ended)) = reopen(&shelf.0, &key()) {
-                let kept = ended.at.next - 1;
+            let disk = whole.with_changed_file(file, |bytes| bytes[at] ^= 0x10);
+            if let Ok(Some(log_end)) = recover_log_end(&disk.0, &test_signing_key()) {
+                let kept = log_end.position.next - 1;
                 assert!(kept <= 2 * file, "file {file} changed at {at}: {kept} records");
-                drop(ended);
-                assert_eq!(shelf.pages(), kept, "file {file} changed at {at}");
+                drop(log_end);
+                assert_eq!(disk.verified_record_count(), kept, "file {file} changed at {at}");
             }
         }
     }
 }
 
 #[test]
-fn what_finds_no_room_is_written_once_there_is_some() {
+fn records_refused_by_a_full_disk_are_written_once_it_has_space() {
     let disk = Arc::new(MemoryDisk::default());
-    let audit_log = AuditLog::on(disk.clone(), NodeId(1), &key()).unwrap();
+    let audit_log = AuditLog::open_on_disk(disk.clone(), NodeId(1), &test_signing_key()).unwrap();
     let (txn, intent) = (Some(TxnId([3; 16])), Some(Digest([4; 32])));
-    let refused = AuditRecord { outcome: OutcomeWord::Unavailable(UnavailableKind::AuditLogFull), ..page() };
-    audit_log.write(page()).unwrap();
+    let refused = AuditRecord { outcome: OutcomeCode::Unavailable(UnavailableKind::AuditLogFull), ..sample_record() };
+    audit_log.write(sample_record()).unwrap();
     disk.set_full(true);
-    assert!(audit_log.write_all([page(), AuditRecord { txn, intent, ..page() }]).is_err() && audit_log.failed());
+    assert!(
+        audit_log.write_all([sample_record(), AuditRecord { txn, intent, ..sample_record() }]).is_err()
+            && audit_log.is_unwritable()
+    );
     assert!(!audit_log.needs_restart());
     for _ in 0..3 {
         assert!(audit_log.write(refused.clone()).is_err());
     }
-    assert!(audit_log.write_again().is_empty() && audit_log.failed(), "there is no room yet");
+    assert!(audit_log.retry_unwritten().is_empty() && audit_log.is_unwritable(), "there is no room yet");
     disk.set_full(false);
     assert!(audit_log.write(refused).is_err(), "a new record must wait for the unwritten ones");
-    assert_eq!(audit_log.write_again(), [TxnId([3; 16])]);
-    assert!(!audit_log.failed());
-    audit_log.write(page()).unwrap();
-    let written = read(&disk);
-    assert_eq!(written.iter().map(|page| page.count).collect::<Vec<_>>(), [1, 1, 1, 4, 1]);
-    assert_eq!((written[2].txn, written[3].outcome), (txn, OutcomeWord::Unavailable(UnavailableKind::AuditLogFull)));
-    assert_eq!(audit_log.last(1), written.into_iter().map(Arc::new).collect::<Vec<_>>());
+    assert_eq!(audit_log.retry_unwritten(), [TxnId([3; 16])]);
+    assert!(!audit_log.is_unwritable());
+    audit_log.write(sample_record()).unwrap();
+    let written = read_all_records(&disk);
+    assert_eq!(written.iter().map(|record| record.count).collect::<Vec<_>>(), [1, 1, 1, 4, 1]);
+    assert_eq!((written[2].txn, written[3].outcome), (txn, OutcomeCode::Unavailable(UnavailableKind::AuditLogFull)));
+    assert_eq!(audit_log.recent_records(1), written.into_iter().map(Arc::new).collect::<Vec<_>>());
 }
 
 #[tokio::test]
 async fn a_search_reads_all_files_and_fails_where_a_record_is_missing() {
-    let shelf = Shelf::written(&[6]);
-    let search = async |shelf: Shelf, since: u64| {
-        let audit_log = AuditLog::on(Arc::new(shelf.0), NodeId(1), &key()).unwrap();
+    let disk = LogDisk::with_heads_after(&[6]);
+    let search = async |disk: LogDisk, since: u64| {
+        let audit_log = AuditLog::open_on_disk(Arc::new(disk.0), NodeId(1), &test_signing_key()).unwrap();
         let filter = RecordFilter { since: Some(UnixMs(since)), ..RecordFilter::default() };
-        let found = audit_log.search(&filter, None, &key()).await?;
+        let found = audit_log.search(&filter, None, &test_signing_key()).await?;
         assert_eq!(found.next, None);
-        Ok::<_, AuditLogFailed>((found.records.iter().map(|page| page.number).collect::<Vec<_>>(), found.looked_at))
+        Ok::<_, AuditLogFailed>((
+            found.records.iter().map(|record| record.number).collect::<Vec<_>>(),
+            found.records_scanned,
+        ))
     };
-    assert_eq!(search(shelf.with(1, |_| {}), 1).await.unwrap(), (vec![1, 2, 3, 4, 5, 6], 6));
+    assert_eq!(search(disk.with_changed_file(1, |_| {}), 1).await.unwrap(), (vec![1, 2, 3, 4, 5, 6], 6));
     // A clock may have been set back by up to a day, so a search skips older files only if `since` is a day later.
-    assert_eq!(search(shelf.with(1, |_| {}), 2).await.unwrap(), (vec![], 6));
-    assert_eq!(search(shelf.with(1, |_| {}), 86_400_001).await.unwrap(), (vec![], 2));
-    let disk = Arc::new(shelf.with(1, |_| {}).0);
-    let audit_log = AuditLog::on(disk.clone(), NodeId(1), &key()).unwrap();
-    disk.open("audit-0000000002").unwrap().cut(shelf.file_bytes(2) as u64 - 1).unwrap();
-    let broken = audit_log.search(&RecordFilter::default(), None, &key()).await;
+    assert_eq!(search(disk.with_changed_file(1, |_| {}), 2).await.unwrap(), (vec![], 6));
+    assert_eq!(search(disk.with_changed_file(1, |_| {}), 86_400_001).await.unwrap(), (vec![], 2));
+    let shared_disk = Arc::new(disk.with_changed_file(1, |_| {}).0);
+    let audit_log = AuditLog::open_on_disk(shared_disk.clone(), NodeId(1), &test_signing_key()).unwrap();
+    shared_disk.open_file("audit-0000000002").unwrap().truncate(disk.file_bytes(2) as u64 - 1).unwrap();
+    let broken = audit_log.search(&RecordFilter::default(), None, &test_signing_key()).await;
     assert!(matches!(broken, Err(AuditLogFailed::Broken(_))), "a record is missing");
-    disk.remove("audit-0000000002").unwrap();
-    let broken = audit_log.search(&RecordFilter::default(), None, &key()).await;
+    shared_disk.remove_file("audit-0000000002").unwrap();
+    let broken = audit_log.search(&RecordFilter::default(), None, &test_signing_key()).await;
     assert!(matches!(broken, Err(AuditLogFailed::Broken(_))), "a file is missing");
 }
 
 #[test]
-fn where_there_is_no_room_for_another_file_the_last_one_is_gone_on_with() {
+fn audit_log_continues_in_its_last_file_if_no_new_file_can_be_created() {
     let disk = Arc::new(MemoryDisk::default());
-    let audit_log = AuditLog::on(disk.clone(), NodeId(1), &key()).unwrap();
+    let audit_log = AuditLog::open_on_disk(disk.clone(), NodeId(1), &test_signing_key()).unwrap();
     disk.set_full(true);
-    assert!(audit_log.belong(Lineage([7; 32])).is_err());
+    assert!(audit_log.bind_to_cluster(Lineage([7; 32])).is_err());
     assert_eq!(disk.contents().len(), 1, "an empty file is left");
     disk.set_full(false);
-    audit_log.write(page()).unwrap();
-    audit_log.belong(Lineage([7; 32])).unwrap();
-    audit_log.write(page()).unwrap();
-    assert_eq!((read(&disk).len(), disk.contents().len()), (2, 2));
+    audit_log.write(sample_record()).unwrap();
+    audit_log.bind_to_cluster(Lineage([7; 32])).unwrap();
+    audit_log.write(sample_record()).unwrap();
+    assert_eq!((read_all_records(&disk).len(), disk.contents().len()), (2, 2));
 }
 
 #[test]
-fn only_files_with_nothing_young_and_nothing_of_the_ledgers_head_may_go() {
-    let disk = Arc::new(Shelf::written(&[6]).0);
-    let audit_log = AuditLog::on(disk.clone(), NodeId(1), &key()).unwrap();
-    let last =
-        |time: u64, head: u64| audit_log.old_files(UnixMs(time), head, &key()).unwrap().map(|old| old.last_record);
+fn retention_keeps_files_with_recent_records_or_the_ledger_head() {
+    let disk = Arc::new(LogDisk::with_heads_after(&[6]).0);
+    let audit_log = AuditLog::open_on_disk(disk.clone(), NodeId(1), &test_signing_key()).unwrap();
+    let last = |time: u64, head: u64| {
+        audit_log.find_old_files(UnixMs(time), head, &test_signing_key()).unwrap().map(|old| old.last_record)
+    };
     assert_eq!([last(0, 6), last(1, 2), last(1, 3), last(1, 4), last(1, 6)], [None, None, Some(2), Some(2), Some(4)]);
-    audit_log.remove(&audit_log.old_files(UnixMs(1), 6, &key()).unwrap().unwrap()).unwrap();
-    audit_log.write(page()).unwrap();
-    assert_eq!(read(&disk).iter().map(|page| page.number).collect::<Vec<_>>(), [5, 6, 7]);
+    audit_log.remove_old_files(&audit_log.find_old_files(UnixMs(1), 6, &test_signing_key()).unwrap().unwrap()).unwrap();
+    audit_log.write(sample_record()).unwrap();
+    assert_eq!(read_all_records(&disk).iter().map(|record| record.number).collect::<Vec<_>>(), [5, 6, 7]);
     drop(audit_log);
-    assert_eq!(AuditLog::on(disk, NodeId(1), &key()).unwrap().position().next, 8, "the numbering continues");
+    assert_eq!(
+        AuditLog::open_on_disk(disk, NodeId(1), &test_signing_key()).unwrap().position().next,
+        8,
+        "the numbering continues"
+    );
 }

@@ -10,7 +10,7 @@ const URIS_MAX: usize = 8;
 
 /// The parts of a leaf certificate that identify a caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leaf {
+pub struct LeafCertificate {
     /// URIs of the subject alternative name (RFC 5280 §4.2.1.6), not parsed.
     pub uris: Vec<String>,
     /// SHA-256 of the SubjectPublicKeyInfo.
@@ -21,9 +21,9 @@ pub struct Leaf {
 }
 
 /// Parses a certificate in DER. None if it is malformed, or if bytes follow it.
-pub fn read_leaf(der: &[u8]) -> Option<Leaf> {
+pub fn parse_leaf_certificate(der: &[u8]) -> Option<LeafCertificate> {
     let fields = CertificateFields::from_der(der)?;
-    Some(Leaf {
+    Some(LeafCertificate {
         uris: fields.uris().take(URIS_MAX).map(str::to_owned).collect(),
         key_hash: KeyHash(crypto::sha256(&[fields.public_key_info()]).0),
         ed25519: fields.ed25519_key().map(VerifyingKey),

@@ -4,12 +4,12 @@
 
 mod certificate;
 
-pub use certificate::{Leaf, read_leaf};
+pub use certificate::{LeafCertificate, parse_leaf_certificate};
 
-use crate::seal::Opened;
+use crate::seal::UnsealedKeys;
 use claviger_core::error::Error;
 use claviger_core::name::{Identity, KeyHash, Segment};
-use claviger_core::policy::{Action, Caller, Permit, Rights, SealView, Unauthenticated, authorize};
+use claviger_core::policy::{Action, Caller, NodeSealState, Permit, Rights, Unauthenticated, authorize};
 use claviger_core::{buggify, mutation};
 use claviger_ledger::LedgerView;
 use parking_lot::RwLock;
@@ -17,24 +17,24 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Callers whose rights are cached, at most.
-const RIGHTS_KEPT_MAX: usize = 4_096;
+const CACHED_RIGHTS_MAX: usize = 4_096;
 
 /// The hash of the certificate's key, and whether the node was open when the rights were read.
-type Asker = (KeyHash, bool);
+type RightsCacheKey = (KeyHash, bool);
 
 /// Cached rights, and the newest revision at which they were current. Each revision identifies one state.
-struct Kept {
+struct CachedRights {
     rights: Rights,
-    seen_at: AtomicU64,
+    current_at_revision: AtomicU64,
 }
 
 pub struct CallerRights {
     rights: Rights,
-    seal: SealView,
+    seal: NodeSealState,
 }
 
 impl CallerRights {
-    pub fn authorise<A: Action>(&self, on: A::On) -> Result<Permit<A>, Error> {
+    pub fn authorize<A: Action>(&self, on: A::On) -> Result<Permit<A>, Error> {
         Ok(authorize(&self.rights, on, self.seal)?)
     }
 
@@ -43,67 +43,77 @@ impl CallerRights {
     }
 
     /// True if the caller has a role or rights to keys.
-    pub fn has_a_role(&self) -> bool {
-        self.rights.has_any()
+    pub fn has_any_rights(&self) -> bool {
+        self.rights.has_any_right()
     }
 }
 
 pub struct Authorizer {
     founders: Vec<Identity>,
-    kept: RwLock<BTreeMap<Asker, Kept>>,
+    cache: RwLock<BTreeMap<RightsCacheKey, CachedRights>>,
 }
 
 impl Authorizer {
     /// Before the cluster is initialized, only `founders` have rights.
     pub fn new(founders: Vec<Identity>) -> Self {
-        Authorizer { founders, kept: RwLock::default() }
+        Authorizer { founders, cache: RwLock::default() }
     }
 
-    pub fn authorise<A: Action>(
+    pub fn authorize<A: Action>(
         &self,
         caller: &Caller,
         on: A::On,
         view: &LedgerView,
-        opened: Option<&Opened>,
+        opened: Option<&UnsealedKeys>,
     ) -> Result<Permit<A>, Error> {
-        self.standing(caller, view, opened)?.authorise(on)
+        self.rights_of(caller, view, opened)?.authorize(on)
     }
 
-    pub fn standing(&self, caller: &Caller, view: &LedgerView, opened: Option<&Opened>) -> Result<CallerRights, Error> {
-        let seal = match (view.head(), opened) {
-            (None, _) => SealView::Uninitialized,
-            (Some(_), None) => SealView::Sealed,
-            (Some(_), Some(_)) => SealView::Open,
+    pub fn rights_of(
+        &self,
+        caller: &Caller,
+        view: &LedgerView,
+        opened: Option<&UnsealedKeys>,
+    ) -> Result<CallerRights, Error> {
+        let seal = match (view.newest_config(), opened) {
+            (None, _) => NodeSealState::Uninitialized,
+            (Some(_), None) => NodeSealState::Sealed,
+            (Some(_), Some(_)) => NodeSealState::Open,
         };
         let rights = match seal {
-            SealView::Uninitialized => Rights::before_init(&self.founders, caller),
-            SealView::Sealed | SealView::Open => self.rights(caller, view, opened)?,
+            NodeSealState::Uninitialized => Rights::for_uninitialized_cluster(&self.founders, caller),
+            NodeSealState::Sealed | NodeSealState::Open => self.cached_or_read_rights(caller, view, opened)?,
         };
         Ok(CallerRights { rights, seal })
     }
 
     /// Drops all cached rights. Needed when a snapshot has replaced the records.
-    pub fn forget_all(&self) {
-        self.kept.write().clear();
+    pub fn clear_cache(&self) {
+        self.cache.write().clear();
     }
 
     /// Uses cached rights while every record that they were read from still has the same version.
-    fn rights(&self, caller: &Caller, view: &LedgerView, opened: Option<&Opened>) -> Result<Rights, Error> {
-        let asker = (*caller.key_hash(), opened.is_some());
-        if let Some(kept) = self.kept.read().get(&asker)
-            && kept.rights.caller() == caller
-            && kept.counts(view)
+    fn cached_or_read_rights(
+        &self,
+        caller: &Caller,
+        view: &LedgerView,
+        opened: Option<&UnsealedKeys>,
+    ) -> Result<Rights, Error> {
+        let cache_key = (*caller.key_hash(), opened.is_some());
+        if let Some(cached) = self.cache.read().get(&cache_key)
+            && cached.rights.caller() == caller
+            && cached.is_usable(view)
         {
-            return Ok(kept.rights.clone());
+            return Ok(cached.rights.clone());
         }
-        let sealed_records = opened.map(Opened::sealed_records);
+        let sealed_records = opened.map(UnsealedKeys::sealed_records);
         let rights = Rights::read(view, sealed_records.as_ref(), caller)?;
-        let mut kept = self.kept.write();
-        if kept.len() >= RIGHTS_KEPT_MAX {
-            kept.pop_first();
+        let mut cache = self.cache.write();
+        if cache.len() >= CACHED_RIGHTS_MAX {
+            cache.pop_first();
         }
-        let seen_at = AtomicU64::new(view.revision().sequence);
-        kept.insert(asker, Kept { rights: rights.clone(), seen_at });
+        let current_at_revision = AtomicU64::new(view.applied_position().revision);
+        cache.insert(cache_key, CachedRights { rights: rights.clone(), current_at_revision });
         Ok(rights)
     }
 }
@@ -111,25 +121,25 @@ impl Authorizer {
 /// `leaf_der`: the leaf certificate in DER whose key the client proved in the TLS handshake.
 pub fn authenticate(leaf_der: Option<&[u8]>) -> Result<Caller, Unauthenticated> {
     let leaf = leaf_der.ok_or(Unauthenticated::NoCertificate)?;
-    let leaf = read_leaf(leaf).ok_or(Unauthenticated::BadCertificate)?;
+    let leaf = parse_leaf_certificate(leaf).ok_or(Unauthenticated::BadCertificate)?;
     Caller::authenticate(&leaf.uris, leaf.key_hash)
 }
 
-impl Kept {
+impl CachedRights {
     /// True if the cached rights may be used: their records have not changed.
-    fn counts(&self, view: &LedgerView) -> bool {
-        self.current(view) && !buggify!("kept rights are read anew")
+    fn is_usable(&self, view: &LedgerView) -> bool {
+        self.is_current(view) && !buggify!("kept rights are read anew")
     }
 
     /// Compares the records only once for each revision: every accepted transaction has a new revision.
-    fn current(&self, view: &LedgerView) -> bool {
-        let sequence = view.revision().sequence;
-        if self.seen_at.load(Ordering::Relaxed) == sequence || mutation!(RightsSeenOnce) {
+    fn is_current(&self, view: &LedgerView) -> bool {
+        let revision = view.applied_position().revision;
+        if self.current_at_revision.load(Ordering::Relaxed) == revision || mutation!(RightsSeenOnce) {
             return true;
         }
-        let current = self.rights.current(view);
+        let current = self.rights.is_current(view);
         if current {
-            self.seen_at.store(sequence, Ordering::Relaxed);
+            self.current_at_revision.store(revision, Ordering::Relaxed);
         }
         current
     }

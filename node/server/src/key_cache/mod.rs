@@ -3,25 +3,25 @@
 //!
 //! Must not contain: rights, audit, the network. Nothing here waits.
 
-mod cached;
+mod cached_keys;
 mod chunks;
-mod private;
+mod private_keys;
 
 pub use chunks::{
-    ChunkCourse, StreamKey, begin_opening, begin_sealing, generate_file_key, generate_message_key, open_message_key,
-    stream_key, work,
+    ChunkProcessor, StreamKey, begin_stream_decryption, begin_stream_encryption, generate_file_key,
+    generate_message_key, look_up_stream_key, open_message_key, process_chunks,
 };
 
-pub use cached::KeyCache;
-pub use private::{
-    Exported, PublicKey, PublicKeySet, SignatureFormat, Signed, decapsulate, export, public_key, public_key_set, sign,
-    sign_version, unwrap_key, verify,
+pub use cached_keys::KeyCache;
+pub use private_keys::{
+    ExportedKeyVersion, PublicKey, PublicKeySet, SignatureEncoding, VersionedSignature, decapsulate,
+    export_key_version, public_key, public_key_set, sign, sign_version, unwrap_key, verify,
 };
 
-use crate::seal::Opened;
-use cached::Key;
+use crate::seal::UnsealedKeys;
+use cached_keys::CachedKey;
 use claviger_core::algorithm::{Algorithm, Purpose};
-use claviger_core::ciphertext::{Ciphertext, Context, MessageKey, Suite};
+use claviger_core::ciphertext::{Ciphertext, EncryptionContext, MessageKey, Suite};
 use claviger_core::drbg::Fresh;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::name::KeyName;
@@ -34,20 +34,20 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub struct Encrypted {
+pub struct EncryptOutput {
     pub ciphertext: Vec<u8>,
     /// The key version that encrypted the message.
     pub version: u32,
 }
 
-pub struct Decrypted {
+pub struct DecryptOutput {
     pub plaintext: SecretBytes,
     /// The key version that the ciphertext was encrypted with.
     pub version: u32,
     pub is_primary: bool,
 }
 
-pub struct ReEncrypted {
+pub struct ReEncryptOutput {
     pub ciphertext: Vec<u8>,
     /// The key version of the new ciphertext.
     pub version: u32,
@@ -57,17 +57,17 @@ pub struct ReEncrypted {
 
 /// Access to the keys of an open node at one view.
 pub struct KeyAccess<'a> {
-    opened: &'a Opened,
+    opened: &'a UnsealedKeys,
     view: &'a LedgerView,
     /// Monotonic time that also counts while the machine is suspended.
     now: Duration,
     /// The source of salts and nonces.
     entropy: &'a dyn Entropy,
     /// The key that was used last. It stays valid, as the view does not change.
-    last: RefCell<Option<Arc<Key>>>,
+    last_key: RefCell<Option<Arc<CachedKey>>>,
     /// True on a worker thread, where slow operations are allowed.
     on_worker: bool,
-    wants_worker: Cell<bool>,
+    needs_worker: Cell<bool>,
 }
 
 /// Encrypts with the key's primary version.
@@ -78,20 +78,23 @@ pub fn encrypt(
     key_access: &KeyAccess<'_>,
     permit: Permit<Encrypt>,
     plaintext: &SecretBytes,
-    context: &Context,
-) -> Result<Encrypted, Error> {
-    let key = key_access.key(permit.key(), Purpose::Encrypt)?;
-    let version = key.record.encrypting()?.number;
+    context: &EncryptionContext,
+) -> Result<EncryptOutput, Error> {
+    let key = key_access.key_for_purpose(permit.key(), Purpose::Encrypt)?;
+    let version = key.record.version_for_encryption()?.number;
     if key.record.algorithm != Algorithm::Aes256Gcm {
-        refuse_context(context)?;
-        return Ok(Encrypted { ciphertext: key.use_private(key_access, version)?.encrypt(plaintext)?, version });
+        require_empty_context(context)?;
+        return Ok(EncryptOutput {
+            ciphertext: key.use_private_key(key_access, version)?.encrypt(plaintext)?,
+            version,
+        });
     }
     let message_key = key.message_key(key_access, version)?;
-    let nonce: Fresh<12> = entropy::fresh(key_access.entropy);
+    let nonce: Fresh<12> = entropy::draw_fresh(key_access.entropy);
     let ciphertext = message_key
         .seal(plaintext.expose(), context, nonce)
         .map_err(|_| InvalidRequest::TooLong("a plaintext of more than 65,536 bytes"))?;
-    Ok(Encrypted { ciphertext, version })
+    Ok(EncryptOutput { ciphertext, version })
 }
 
 /// Generates a data key of `length_bytes` random bytes, and encrypts it.
@@ -102,14 +105,14 @@ pub fn generate_data_key(
     key_access: &KeyAccess<'_>,
     permit: Permit<Encrypt>,
     length_bytes: usize,
-    context: &Context,
-) -> Result<(SecretBytes, Encrypted), Error> {
-    key_access.key(permit.key(), Purpose::Envelope)?;
+    context: &EncryptionContext,
+) -> Result<(SecretBytes, EncryptOutput), Error> {
+    key_access.key_for_purpose(permit.key(), Purpose::Envelope)?;
     let mut bytes = vec![0; length_bytes];
     key_access.entropy.fill(&mut bytes);
-    let plaintext = SecretBytes::take(bytes);
-    let sealed = encrypt(key_access, permit, &plaintext, context)?;
-    Ok((plaintext, sealed))
+    let plaintext = SecretBytes::from_vec(bytes);
+    let encrypted = encrypt(key_access, permit, &plaintext, context)?;
+    Ok((plaintext, encrypted))
 }
 
 /// Decrypts a message that some version of the key encrypted. An RSA ciphertext comes with its version, or 0 for the primary one.
@@ -121,9 +124,9 @@ pub fn decrypt(
     key_access: &KeyAccess<'_>,
     permit: Permit<Decrypt>,
     ciphertext: (&[u8], u32),
-    context: &Context,
-) -> Result<Decrypted, Error> {
-    key_access.open(permit.key(), ciphertext, context)
+    context: &EncryptionContext,
+) -> Result<DecryptOutput, Error> {
+    key_access.decrypt_message(permit.key(), ciphertext, context)
 }
 
 /// Decrypts with `from`'s key, and encrypts again with the primary version of `to`'s key. The plaintext does not leave
@@ -136,65 +139,70 @@ pub fn re_encrypt(
     from: Permit<ReEncrypt>,
     to: Permit<Encrypt>,
     ciphertext: (&[u8], u32),
-    contexts: (&Context, &Context),
-) -> Result<ReEncrypted, Error> {
-    let clear = key_access.open(from.key(), ciphertext, contexts.0)?;
-    let Encrypted { ciphertext, version } = encrypt(key_access, to, &clear.plaintext, contexts.1)?;
-    Ok(ReEncrypted { ciphertext, version, source_version: clear.version })
+    contexts: (&EncryptionContext, &EncryptionContext),
+) -> Result<ReEncryptOutput, Error> {
+    let decrypted = key_access.decrypt_message(from.key(), ciphertext, contexts.0)?;
+    let EncryptOutput { ciphertext, version } = encrypt(key_access, to, &decrypted.plaintext, contexts.1)?;
+    Ok(ReEncryptOutput { ciphertext, version, source_version: decrypted.version })
 }
 
 impl<'a> KeyAccess<'a> {
     /// `now`: when `view` was read, in monotonic time that also counts suspension.
-    pub fn new(opened: &'a Opened, view: &'a LedgerView, now: Duration, entropy: &'a dyn Entropy) -> Self {
+    pub fn new(opened: &'a UnsealedKeys, view: &'a LedgerView, now: Duration, entropy: &'a dyn Entropy) -> Self {
         KeyAccess {
             opened,
             view,
             now,
             entropy,
-            last: RefCell::default(),
+            last_key: RefCell::default(),
             on_worker: false,
-            wants_worker: Cell::new(false),
+            needs_worker: Cell::new(false),
         }
     }
 
-    pub fn on_worker(self) -> Self {
+    pub fn for_worker_thread(self) -> Self {
         KeyAccess { on_worker: true, ..self }
     }
 
     /// True if an operation was refused because it is slow. The caller repeats it on a worker thread.
-    pub fn wants_worker(&self) -> bool {
-        self.wants_worker.get()
+    pub fn needs_worker(&self) -> bool {
+        self.needs_worker.get()
     }
 
-    fn allow_slow_work(&self) -> Result<(), Error> {
-        self.wants_worker.set(!self.on_worker);
+    fn require_worker_thread(&self) -> Result<(), Error> {
+        self.needs_worker.set(!self.on_worker);
         if self.on_worker { Ok(()) } else { Err(UnavailableReason::Overloaded.into()) }
     }
 
-    fn key(&self, name: &KeyName, purpose: Purpose) -> Result<Arc<Key>, Error> {
-        let key = self.any_key(name)?;
-        key.record.algorithm.check(purpose)?;
+    fn key_for_purpose(&self, name: &KeyName, purpose: Purpose) -> Result<Arc<CachedKey>, Error> {
+        let key = self.key_by_name(name)?;
+        key.record.algorithm.check_purpose(purpose)?;
         Ok(key)
     }
 
-    fn any_key(&self, name: &KeyName) -> Result<Arc<Key>, Error> {
-        let mut last = self.last.borrow_mut();
+    fn key_by_name(&self, name: &KeyName) -> Result<Arc<CachedKey>, Error> {
+        let mut last = self.last_key.borrow_mut();
         if let Some(key) = last.as_ref().filter(|key| key.record.name == *name) {
             return Ok(key.clone());
         }
-        let key = self.opened.key_cache.key(self.opened, self.view, name)?;
+        let key = self.opened.key_cache.get_or_load(self.opened, self.view, name)?;
         *last = Some(key.clone());
         Ok(key)
     }
 
     /// Decrypts a message. The caller's right to the key must be checked first.
-    fn open(&self, name: &KeyName, (ciphertext, version): (&[u8], u32), context: &Context) -> Result<Decrypted, Error> {
-        let key = self.key(name, Purpose::Encrypt)?;
+    fn decrypt_message(
+        &self,
+        name: &KeyName,
+        (ciphertext, version): (&[u8], u32),
+        context: &EncryptionContext,
+    ) -> Result<DecryptOutput, Error> {
+        let key = self.key_for_purpose(name, Purpose::Encrypt)?;
         if key.record.algorithm != Algorithm::Aes256Gcm {
-            refuse_context(context)?;
-            let version = key.enabled(version)?.number;
-            return Ok(Decrypted {
-                plaintext: key.use_private(self, version)?.decrypt(ciphertext)?,
+            require_empty_context(context)?;
+            let version = key.usable_version(version)?.number;
+            return Ok(DecryptOutput {
+                plaintext: key.use_private_key(self, version)?.decrypt(ciphertext)?,
                 version,
                 is_primary: version == key.record.primary,
             });
@@ -206,7 +214,7 @@ impl<'a> KeyAccess<'a> {
             )
             .into());
         }
-        if Suite::of(ciphertext) == Some(Suite::Stream) {
+        if Suite::detect(ciphertext) == Some(Suite::Stream) {
             return Err(InvalidRequest::BadRequest("a message; this is a stream, which DecryptStream opens").into());
         }
         let parsed = Ciphertext::parse(ciphertext).map_err(|_| InvalidRequest::Undecryptable)?;
@@ -215,16 +223,16 @@ impl<'a> KeyAccess<'a> {
         if header.key != key.record.id || known.is_none_or(|v| v.material != header.material) {
             return Err(InvalidRequest::Undecryptable.into());
         }
-        let version = key.record.decrypting(header.version)?.number;
+        let version = key.record.version_for_decryption(header.version)?.number;
         let material = key.use_material(self, version)?;
-        let message_key = MessageKey::of(&material, header).map_err(|_| InvalidRequest::Undecryptable)?;
+        let message_key = MessageKey::for_decryption(&material, header).map_err(|_| InvalidRequest::Undecryptable)?;
         let plaintext = message_key.open(&parsed, context).map_err(|_| InvalidRequest::Undecryptable)?;
-        Ok(Decrypted { plaintext, version, is_primary: version == key.record.primary })
+        Ok(DecryptOutput { plaintext, version, is_primary: version == key.record.primary })
     }
 }
 
-fn refuse_context(context: &Context) -> Result<(), InvalidRequest> {
-    if *context == Context::empty() {
+fn require_empty_context(context: &EncryptionContext) -> Result<(), InvalidRequest> {
+    if *context == EncryptionContext::empty() {
         Ok(())
     } else {
         Err(InvalidRequest::BadField("context", "must be empty for an RSA key"))

@@ -1,14 +1,14 @@
 //! The cluster's status, as an operator sees it, and leader transfer.
 
 use super::Membership;
-use crate::service::{NodeView, RequestContext, unavailable};
+use crate::service::{NodeStatusView, RequestContext, to_unavailable_error};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Lineage, NodeId};
 use claviger_core::policy::Cluster;
 use claviger_core::policy::action::{GetClusterStatus, TransferLeader};
 use claviger_env::runtime;
-use claviger_ledger::{RaftRole, Status};
+use claviger_ledger::{LedgerStatus, RaftRole};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,11 +19,11 @@ const TRANSFER_WAIT: Duration = Duration::from_secs(5);
 pub struct ClusterView {
     pub lineage: Option<Lineage>,
     /// Raft's status on the node that is asked.
-    pub own: Status,
+    pub raft_status: LedgerStatus,
     /// All members, including retired ones; before the cluster is initialized, all configured nodes.
-    pub nodes: Vec<NodeView>,
+    pub nodes: Vec<NodeStatusView>,
     /// The epoch of the newest member list; 0 before the cluster is initialized.
-    pub roster_epoch: u64,
+    pub member_list_epoch: u64,
     /// Which replicated formats the nodes may write.
     pub feature_level: FeatureLevel,
     /// False for callers without any role: they see no addresses, process ids, disks and key hashes.
@@ -34,41 +34,41 @@ impl Membership {
     /// Asks every node now. Needs no quorum.
     pub async fn get_cluster_status(&self, ctx: &RequestContext, (): ()) -> Result<ClusterView, Error> {
         let view = self.service.ledger.view();
-        let opened = self.service.seal.opened().ok();
-        let standing = self.service.authorizer.standing(ctx.caller()?, &view, opened.as_deref())?;
-        let _leave = standing.authorise::<GetClusterStatus>(Cluster)?;
+        let opened = self.service.seal.unsealed_keys().ok();
+        let rights = self.service.authorizer.rights_of(ctx.caller()?, &view, opened.as_deref())?;
+        let _permit = rights.authorize::<GetClusterStatus>(Cluster)?;
         drop(opened);
-        let asking = self.statuses.enter(*ctx.caller()?.key_hash());
-        let _asking = runtime::timeout(self.service.config.request_wait, asking)
+        let admission = self.status_call_limit.admit(*ctx.caller()?.key_hash());
+        let _admitted = runtime::timeout(self.service.config.request_wait, admission)
             .await
             .map_err(|_| UnavailableReason::Overloaded)??;
-        let roster = self.service.ledger.roster();
-        let lines = roster.iter().flat_map(|roster| &roster.members).map(|line| line.node);
-        let mut all: BTreeSet<NodeId> = lines.collect();
-        if roster.is_none() {
+        let member_list = self.service.ledger.member_list();
+        let member_ids = member_list.iter().flat_map(|member_list| &member_list.members).map(|member| member.node);
+        let mut all: BTreeSet<NodeId> = member_ids.collect();
+        if member_list.is_none() {
             all.extend(self.service.config.addresses.keys());
         }
-        let nodes = join_all(all.into_iter().map(|node| self.service.node_status(node))).await;
-        let roster_epoch = roster.map_or(0, |roster| roster.epoch);
-        let feature_level = FeatureLevel::of(&view);
+        let nodes = join_all(all.into_iter().map(|node| self.service.query_node_status(node))).await;
+        let member_list_epoch = member_list.map_or(0, |member_list| member_list.epoch);
+        let feature_level = FeatureLevel::from_view(&view);
         Ok(ClusterView {
             lineage: self.service.ledger.lineage(),
-            own: self.service.ledger.status(),
+            raft_status: self.service.ledger.status(),
             nodes,
-            roster_epoch,
+            member_list_epoch,
             feature_level,
-            shows_hosts: standing.has_a_role(),
+            shows_hosts: rights.has_any_rights(),
         })
     }
 
     pub async fn transfer_leader(&self, ctx: &RequestContext, (): ()) -> Result<(), Error> {
-        drop(self.service.admitted::<TransferLeader>(ctx).await?);
+        drop(self.service.authorize_cluster_call::<TransferLeader>(ctx).await?);
         if self.service.ledger.status().role != RaftRole::Leader {
-            return Err(InvalidRequest::Unmet(
+            return Err(InvalidRequest::FailedPrecondition(
                 "this node does not lead: ask the leader, which the cluster status names",
             )
             .into());
         }
-        self.service.ledger.transfer_leader(TRANSFER_WAIT).await.map_err(unavailable)
+        self.service.ledger.transfer_leader(TRANSFER_WAIT).await.map_err(to_unavailable_error)
     }
 }

@@ -1,7 +1,7 @@
 //! Raises the cluster's feature level once all members support the next one.
 
 use super::Membership;
-use crate::service::NodeView;
+use crate::service::NodeStatusView;
 use claviger_core::decide;
 use claviger_core::error::Error;
 use claviger_core::feature_level::FeatureLevel;
@@ -12,26 +12,33 @@ impl Membership {
     /// Asks every member now, and raises the cluster's feature level to the highest that all support. Every open node does this, because
     /// the leader may be sealed; one of the concurrent changes is accepted.
     pub(crate) async fn raise_feature_level(&self) -> Result<(), Error> {
-        let level = FeatureLevel::of(&self.service.ledger.view());
-        let Some(roster) = self
+        let level = FeatureLevel::from_view(&self.service.ledger.view());
+        let Some(member_list) = self
             .service
             .ledger
-            .roster()
+            .member_list()
             .filter(|_| self.service.seal.is_open() && level < self.service.config.feature_level)
         else {
             return Ok(());
         };
-        let members = join_all(roster.present().into_iter().map(|node| self.service.node_status(node))).await;
-        let read = |node: NodeView| node.said.map(|said| FeatureLevel::reported(said.feature_level));
-        let all: Option<Vec<_>> = members.into_iter().map(read).collect();
+        let members =
+            join_all(member_list.active_nodes().into_iter().map(|node| self.service.query_node_status(node))).await;
+        let supported_level =
+            |node: NodeStatusView| node.report.map(|status| FeatureLevel::from_reported(status.feature_level));
+        let all: Option<Vec<_>> = members.into_iter().map(supported_level).collect();
         let Some(to) = all.and_then(|all| all.into_iter().min()) else { return Ok(()) };
         let txn = {
-            let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
+            let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
             let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
-            decide::raise_feature_level(&txn_ctx, to, roster.epoch, &mut entropy::drbg(&*self.service.env.entropy))?
+            decide::raise_feature_level(
+                &txn_ctx,
+                to,
+                member_list.epoch,
+                &mut entropy::new_drbg(&*self.service.env.entropy),
+            )?
         };
         if let Some(txn) = txn
-            && self.service.bookkeeping(txn).await?
+            && self.service.try_commit_internal(txn).await?
         {
             tracing::info!(level = to.0, "every member supports the next feature level: the cluster uses it now");
         }
@@ -41,46 +48,46 @@ impl Membership {
 
 #[cfg(test)]
 mod tests {
-    use crate::test_cluster::{LIMIT, TestCluster, opens, simulate};
+    use crate::test_cluster::{TEST_TIMEOUT, TestCluster, run_with_paused_clock, unseal_with_shares};
     use claviger_core::feature_level::FeatureLevel;
     use claviger_env::runtime;
-    use claviger_ledger::Unavailable;
+    use claviger_ledger::LedgerUnavailable;
 
     /// Restarts a node with a release that supports `level`.
-    async fn reinstall(cluster: &TestCluster, n: u64, level: FeatureLevel) {
+    async fn restart_with_feature_level(cluster: &TestCluster, n: u64, level: FeatureLevel) {
         cluster.kill(n);
-        cluster.reads.lock().insert(n, level);
-        cluster.start(n).await;
+        cluster.feature_levels.lock().insert(n, level);
+        cluster.start_node(n).await;
     }
 
-    fn levels(cluster: &TestCluster) -> [FeatureLevel; 3] {
-        [1, 2, 3].map(|n| FeatureLevel::of(&cluster.node(n).ledger().view()))
+    fn feature_levels(cluster: &TestCluster) -> [FeatureLevel; 3] {
+        [1, 2, 3].map(|n| FeatureLevel::from_view(&cluster.node(n).ledger().view()))
     }
 
     #[test]
-    fn the_level_rises_when_the_last_member_reads_it_and_shuts_out_older_releases() {
-        simulate(async {
+    fn feature_level_rises_when_all_members_support_it_and_excludes_older_releases() {
+        run_with_paused_clock(async {
             let (old, new) = (FeatureLevel::FIRST, FeatureLevel::SUPPORTED);
-            let cluster = TestCluster::founded().await;
-            reinstall(&cluster, 3, old).await;
-            cluster.node(3).ledger().read_index(LIMIT).await.unwrap();
-            opens(&cluster, &cluster.node(1)).await.unwrap();
-            runtime::sleep(LIMIT).await;
-            cluster.node(3).ledger().read_index(LIMIT).await.unwrap();
-            assert_eq!(levels(&cluster), [old; 3], "node 3 does not read the next one, and takes part");
+            let cluster = TestCluster::initialized().await;
+            restart_with_feature_level(&cluster, 3, old).await;
+            cluster.node(3).ledger().read_index(TEST_TIMEOUT).await.unwrap();
+            unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
+            runtime::sleep(TEST_TIMEOUT).await;
+            cluster.node(3).ledger().read_index(TEST_TIMEOUT).await.unwrap();
+            assert_eq!(feature_levels(&cluster), [old; 3], "node 3 does not read the next one, and takes part");
 
-            reinstall(&cluster, 3, new).await;
+            restart_with_feature_level(&cluster, 3, new).await;
             let ledger = cluster.node(3).ledger().clone();
-            let mut revision = ledger.subscribe();
-            let risen = revision.until(|_| (FeatureLevel::of(&ledger.view()) == new).then_some(()));
-            runtime::timeout(LIMIT, risen).await.unwrap().unwrap();
-            assert_eq!(levels(&cluster), [new; 3]);
+            let mut position = ledger.subscribe();
+            let risen = position.wait_for(|_| (FeatureLevel::from_view(&ledger.view()) == new).then_some(()));
+            runtime::timeout(TEST_TIMEOUT, risen).await.unwrap().unwrap();
+            assert_eq!(feature_levels(&cluster), [new; 3]);
 
-            reinstall(&cluster, 3, old).await;
-            let refused = cluster.node(3).ledger().read_index(LIMIT).await;
-            assert_eq!(refused.map(drop), Err(Unavailable::NoQuorum), "it could not read what the others write");
-            assert!(cluster.node(3).ledger().status().asking);
-            cluster.node(1).ledger().read_index(LIMIT).await.unwrap();
+            restart_with_feature_level(&cluster, 3, old).await;
+            let refused = cluster.node(3).ledger().read_index(TEST_TIMEOUT).await;
+            assert_eq!(refused.map(drop), Err(LedgerUnavailable::NoQuorum), "it could not read what the others write");
+            assert!(cluster.node(3).ledger().status().rollback_check_pending);
+            cluster.node(1).ledger().read_index(TEST_TIMEOUT).await.unwrap();
         });
     }
 }

@@ -15,11 +15,11 @@ use std::sync::Arc;
 pub struct Membership {
     pub(crate) service: Arc<Service>,
     /// Cluster status calls that are under way.
-    statuses: CallerLimit,
+    status_call_limit: CallerLimit,
 }
 
 impl Membership {
     pub(crate) fn new(service: Arc<Service>) -> Arc<Self> {
-        Arc::new(Membership { service, statuses: CallerLimit::for_statuses() })
+        Arc::new(Membership { service, status_call_limit: CallerLimit::for_status_calls() })
     }
 }

@@ -17,7 +17,7 @@ const BOUNDS_US: [u64; 16] = [
 ];
 
 /// Length of an array with the number of an [`Operation`] as its index.
-pub(super) const OPERATIONS: usize = {
+pub(super) const OPERATION_ARRAY_LEN: usize = {
     let (mut most, mut i) = (0, 0);
     while i < Operation::ALL.len() {
         let number = Operation::ALL[i] as usize;
@@ -28,28 +28,28 @@ pub(super) const OPERATIONS: usize = {
 };
 
 #[derive(Clone, Debug)]
-pub(super) struct Durations(Arc<[Histogram; OPERATIONS]>);
+pub(super) struct DurationHistograms(Arc<[AtomicHistogram; OPERATION_ARRAY_LEN]>);
 
 #[derive(Debug, Default)]
-struct Histogram {
+struct AtomicHistogram {
     /// The last bucket counts what is longer than all bounds.
     buckets: [AtomicU64; BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
 
-impl Default for Durations {
+impl Default for DurationHistograms {
     fn default() -> Self {
-        Durations(Arc::new(std::array::from_fn(|_| Histogram::default())))
+        DurationHistograms(Arc::new(std::array::from_fn(|_| AtomicHistogram::default())))
     }
 }
 
-impl Durations {
-    pub fn took(&self, operation: Operation, time: Duration) {
+impl DurationHistograms {
+    pub fn observe(&self, operation: Operation, time: Duration) {
         self.0[operation as usize].observe(time);
     }
 }
 
-impl Histogram {
+impl AtomicHistogram {
     fn observe(&self, time: Duration) {
         let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         self.buckets[BOUNDS_US.partition_point(|bound| *bound < us)].fetch_add(1, Relaxed);
@@ -57,22 +57,22 @@ impl Histogram {
     }
 
     /// Upper bounds in seconds, each with the number of requests in that bucket alone.
-    fn read(&self) -> Vec<(f64, u64)> {
+    fn bucket_counts(&self) -> Vec<(f64, u64)> {
         let bounds = BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
         bounds.zip(&self.buckets).map(|(bound, bucket)| (bound, bucket.load(Relaxed))).collect()
     }
 }
 
-impl EncodeMetric for Durations {
+impl EncodeMetric for DurationHistograms {
     /// Leaves out operations without requests.
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {
         for operation in Operation::ALL {
             let histogram = &self.0[*operation as usize];
             // The sum of the buckets just read. A separate counter would differ if a request came in between.
-            let buckets = histogram.read();
+            let buckets = histogram.bucket_counts();
             let count = buckets.iter().map(|(_, count)| count).sum();
             if count > 0 {
-                let labels = [("operation", operation.word())];
+                let labels = [("operation", operation.as_str())];
                 let sum = histogram.sum_us.load(Relaxed) as f64 / 1e6;
                 encoder.encode_family(&labels)?.encode_histogram::<[(&str, &str); 1]>(sum, count, &buckets, None)?;
             }
@@ -91,7 +91,7 @@ mod tests {
     use prometheus_client::encoding::text;
     use prometheus_client::registry::Registry;
 
-    fn text_of(durations: &Durations) -> String {
+    fn encode_text(durations: &DurationHistograms) -> String {
         let (mut registry, mut text) = (Registry::default(), String::new());
         registry.register("took", "How long", durations.clone());
         text::encode(&mut text, &registry).unwrap();
@@ -100,28 +100,28 @@ mod tests {
 
     #[test]
     fn a_request_is_in_the_bucket_whose_bound_it_does_not_exceed() {
-        let durations = Durations::default();
-        assert!(!text_of(&durations).contains("took_bucket"), "no request was counted yet");
+        let durations = DurationHistograms::default();
+        assert!(!encode_text(&durations).contains("took_bucket"), "no request was counted yet");
         for us in [0, 100, 101, 30_000_000, 30_000_001] {
-            durations.took(Operation::Encrypt, Duration::from_micros(us));
+            durations.observe(Operation::Encrypt, Duration::from_micros(us));
         }
-        let text = text_of(&durations);
-        let line = |rest: &str| assert!(text.contains(&format!("took_{rest}\n")), "{rest} is not in {text}");
-        line("bucket{le=\"0.0001\",operation=\"Encrypt\"} 2");
-        line("bucket{le=\"0.00025\",operation=\"Encrypt\"} 3");
-        line("bucket{le=\"30.0\",operation=\"Encrypt\"} 4");
-        line("bucket{le=\"+Inf\",operation=\"Encrypt\"} 5");
-        line("count{operation=\"Encrypt\"} 5");
-        line("sum{operation=\"Encrypt\"} 60.000202");
+        let text = encode_text(&durations);
+        let assert_line = |rest: &str| assert!(text.contains(&format!("took_{rest}\n")), "{rest} is not in {text}");
+        assert_line("bucket{le=\"0.0001\",operation=\"Encrypt\"} 2");
+        assert_line("bucket{le=\"0.00025\",operation=\"Encrypt\"} 3");
+        assert_line("bucket{le=\"30.0\",operation=\"Encrypt\"} 4");
+        assert_line("bucket{le=\"+Inf\",operation=\"Encrypt\"} 5");
+        assert_line("count{operation=\"Encrypt\"} 5");
+        assert_line("sum{operation=\"Encrypt\"} 60.000202");
         assert!(!text.contains("Decrypt"));
     }
 
     #[test]
-    fn every_operation_has_its_own() {
-        let durations = Durations::default();
+    fn every_operation_has_its_own_histogram() {
+        let durations = DurationHistograms::default();
         for operation in Operation::ALL {
-            durations.took(*operation, Duration::from_millis(1));
+            durations.observe(*operation, Duration::from_millis(1));
         }
-        assert_eq!(text_of(&durations).matches("took_count").count(), Operation::ALL.len());
+        assert_eq!(encode_text(&durations).matches("took_count").count(), Operation::ALL.len());
     }
 }

@@ -4,11 +4,11 @@ mod durations;
 mod raft;
 mod state;
 
-use claviger_core::audit::OutcomeWord;
+use claviger_core::audit::OutcomeCode;
 use claviger_core::policy::Operation;
 use claviger_core::time::UnixMs;
 use claviger_ledger::LedgerMetrics;
-use durations::{Durations, OPERATIONS};
+use durations::{DurationHistograms, OPERATION_ARRAY_LEN};
 use prometheus_client::encoding::{EncodeLabelSet, text};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::{Registry, Unit};
@@ -21,21 +21,21 @@ use std::time::Duration;
 const PREFIX: &str = "claviger";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Answered {
+struct RequestLabels {
     operation: &'static str,
     outcome: String,
 }
 
-type Seconds = Gauge<f64, AtomicU64>;
+type SecondsGauge = Gauge<f64, AtomicU64>;
 
 pub struct Metrics {
     registry: Mutex<Registry>,
-    requests: Family<Answered, Counter>,
+    requests: Family<RequestLabels, Counter>,
     /// The counters of `requests` with the outcome `ok`, by the operation's number: found without a lock.
-    done: [OnceLock<Counter>; OPERATIONS],
-    durations: Durations,
+    ok_counters: [OnceLock<Counter>; OPERATION_ARRAY_LEN],
+    durations: DurationHistograms,
     /// Peers that this node has given the root key at their request.
-    pub reopened: Counter,
+    pub peers_reopened: Counter,
     pub rotation_overdue: Gauge,
     pub keys_unreadable: Gauge,
     pub uses_waiting: Gauge,
@@ -45,7 +45,7 @@ pub struct Metrics {
 }
 
 /// The state of a node at a scrape.
-pub(crate) struct Now {
+pub(crate) struct NodeMetricsSample {
     pub ledger: LedgerMetrics,
     /// True if the node holds the root key.
     pub open: bool,
@@ -54,11 +54,11 @@ pub(crate) struct Now {
     /// Shares received by the ceremony that this node hosts. None if it hosts none.
     pub ceremony_shares: Option<usize>,
     /// Number of audit records in the audit log.
-    pub audit_pages: u64,
+    pub audit_records: u64,
     /// Number of audit records that no signed head covers yet.
-    pub audit_unsigned_pages: u64,
+    pub audit_unsigned_records: u64,
     /// True if the audit log cannot be written.
-    pub audit_book_failed: bool,
+    pub audit_log_failed: bool,
     /// True if the node's HSM could use its key at the last check. None without an HSM.
     pub hsm_up: Option<bool>,
     /// The shares that open the cluster, and when each was last proven. Empty if custodians do not open the cluster.
@@ -76,25 +76,28 @@ pub(crate) struct Now {
 impl Metrics {
     pub fn new(started: UnixMs) -> Self {
         let mut all = Registry::default();
-        let process_start = Seconds::default();
+        let process_start = SecondsGauge::default();
         process_start.set(started.0 as f64 / 1e3);
         // Without the prefix: this metric has the same name for every process.
         let help = "When the process started, by its clock, since 1970";
         all.register_with_unit("process_start_time", help, Unit::Seconds, process_start);
         let registry = all.sub_registry_with_prefix(PREFIX);
-        let (requests, durations) = (Family::default(), Durations::default());
+        let (requests, durations) = (Family::default(), DurationHistograms::default());
         let help = "Requests, and items of batches and streams, answered, by operation and outcome";
         registry.register("requests", help, requests.clone());
         let help = "From a request's arrival to its answer, for a stream to its opening, by operation";
         registry.register_with_unit("request_duration", help, Unit::Seconds, durations.clone());
         let help = "Nodes that this node has opened because they asked for the root key, without custodians";
-        let reopened = counter(registry, "peers_reopened", help);
+        let peers_reopened = register_counter(registry, "peers_reopened", help);
         let help = "Keys whose rotation by schedule was more than a day late when this node last looked";
-        let rotation_overdue = gauge(registry, "keys_rotation_overdue", help);
+        let rotation_overdue = register_gauge(registry, "keys_rotation_overdue", help);
         let help = "Keys that the schedule skipped when this node last looked, as their records cannot be read";
-        let keys_unreadable = gauge(registry, "keys_unreadable", help);
-        let uses_waiting =
-            gauge(registry, "keys_last_use_waiting", "Key versions whose first use of a day is not stored yet");
+        let keys_unreadable = register_gauge(registry, "keys_unreadable", help);
+        let uses_waiting = register_gauge(
+            registry,
+            "keys_last_use_waiting",
+            "Key versions whose first use of a day is not stored yet",
+        );
         let objects_exported = Counter::default();
         registry.register(
             "objects_exported",
@@ -102,13 +105,13 @@ impl Metrics {
             objects_exported.clone(),
         );
         let (raft, state) = (RaftMetrics::register(registry), StateMetrics::register(registry));
-        let done = std::array::from_fn(|_| OnceLock::new());
+        let ok_counters = std::array::from_fn(|_| OnceLock::new());
         Metrics {
             registry: Mutex::new(all),
             requests,
-            done,
+            ok_counters,
             durations,
-            reopened,
+            peers_reopened,
             rotation_overdue,
             keys_unreadable,
             uses_waiting,
@@ -119,21 +122,21 @@ impl Metrics {
     }
 
     /// Counts `count` answers with the same outcome.
-    pub fn answered(&self, operation: Operation, outcome: OutcomeWord, count: u64) {
-        if outcome == OutcomeWord::Ok {
-            self.done[operation as usize].get_or_init(|| self.counter(operation, outcome)).inc_by(count);
+    pub fn count_responses(&self, operation: Operation, outcome: OutcomeCode, count: u64) {
+        if outcome == OutcomeCode::Ok {
+            self.ok_counters[operation as usize].get_or_init(|| self.request_counter(operation, outcome)).inc_by(count);
         } else {
-            self.counter(operation, outcome).inc_by(count);
+            self.request_counter(operation, outcome).inc_by(count);
         }
     }
 
-    fn counter(&self, operation: Operation, outcome: OutcomeWord) -> Counter {
-        let (operation, outcome) = (operation.word(), outcome.to_string());
-        self.requests.get_or_create_owned(&Answered { operation, outcome })
+    fn request_counter(&self, operation: Operation, outcome: OutcomeCode) -> Counter {
+        let (operation, outcome) = (operation.as_str(), outcome.to_string());
+        self.requests.get_or_create_owned(&RequestLabels { operation, outcome })
     }
 
-    pub fn took(&self, operation: Operation, time: Duration) {
-        self.durations.took(operation, time);
+    pub fn observe_duration(&self, operation: Operation, time: Duration) {
+        self.durations.observe(operation, time);
     }
 
     /// Lets another module register its metrics under the same prefix.
@@ -143,30 +146,30 @@ impl Metrics {
     }
 
     /// All metrics in the OpenMetrics text format. Holds the lock, so that concurrent scrapes do not mix their values.
-    pub(crate) fn text(&self, now: &Now) -> String {
+    pub(crate) fn encode_text(&self, sample: &NodeMetricsSample) -> String {
         let mut out = String::new();
         let registry = self.registry.lock().expect("no metric panics while it is registered");
-        self.raft.note(&now.ledger);
-        self.state.note(now);
+        self.raft.update(&sample.ledger);
+        self.state.update(sample);
         text::encode(&mut out, &registry).expect("writing to a string does not fail");
         out
     }
 }
 
-fn gauge(registry: &mut Registry, name: &str, help: &str) -> Gauge {
+fn register_gauge(registry: &mut Registry, name: &str, help: &str) -> Gauge {
     let gauge = Gauge::default();
     registry.register(name, help, gauge.clone());
     gauge
 }
 
-fn counter(registry: &mut Registry, name: &str, help: &str) -> Counter {
+fn register_counter(registry: &mut Registry, name: &str, help: &str) -> Counter {
     let counter = Counter::default();
     registry.register(name, help, counter.clone());
     counter
 }
 
 /// The value as a gauge takes it: `i64::MAX` at most.
-fn figure(value: u64) -> i64 {
+fn to_gauge_value(value: u64) -> i64 {
     value.try_into().unwrap_or(i64::MAX)
 }
 
@@ -175,7 +178,7 @@ mod tests {
     use super::*;
     use claviger_core::name::NodeId;
 
-    fn now(peers_lag: &[(u64, u64)], barrier_age: Option<Duration>) -> Now {
+    fn sample(peers_lag: &[(u64, u64)], barrier_age: Option<Duration>) -> NodeMetricsSample {
         let peers_lag_time = peers_lag.iter().map(|(node, lag)| (NodeId(*node), Duration::from_millis(*lag))).collect();
         let peers_lag = peers_lag.iter().map(|(node, lag)| (NodeId(*node), *lag)).collect();
         let ledger = LedgerMetrics {
@@ -191,14 +194,14 @@ mod tests {
             disputes: 1,
             ..LedgerMetrics::default()
         };
-        Now {
+        NodeMetricsSample {
             ledger,
             open: true,
             serving: false,
             ceremony_shares: Some(2),
-            audit_pages: 40,
-            audit_unsigned_pages: 4,
-            audit_book_failed: false,
+            audit_records: 40,
+            audit_unsigned_records: 4,
+            audit_log_failed: false,
             hsm_up: Some(true),
             shares: vec![(1, None), (2, Some(UnixMs(2_500)))],
             cluster_time: UnixMs(4_500),
@@ -209,16 +212,16 @@ mod tests {
     }
 
     /// The lines that are neither comments nor zeros.
-    fn told(metrics: &Metrics, now: &Now) -> Vec<String> {
-        let text = metrics.text(now);
+    fn nonzero_lines(metrics: &Metrics, sample: &NodeMetricsSample) -> Vec<String> {
+        let text = metrics.encode_text(sample);
         text.lines().filter(|line| !line.starts_with('#') && !line.ends_with(" 0")).map(str::to_owned).collect()
     }
 
     #[test]
-    fn a_node_in_figures() {
+    fn metrics_text_reports_the_sampled_state() {
         let metrics = Metrics::new(UnixMs(1_500));
         let age = Some(Duration::from_millis(250));
-        let lines = told(&metrics, &now(&[(1, 0), (3, 7)], age));
+        let lines = nonzero_lines(&metrics, &sample(&[(1, 0), (3, 7)], age));
         for line in [
             "process_start_time_seconds 1.5",
             "claviger_raft_leader_id 2",
@@ -245,10 +248,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_more_is_not_told() {
+    fn metrics_without_a_value_are_omitted() {
         let metrics = Metrics::new(UnixMs(0));
-        assert!(told(&metrics, &now(&[(3, 7)], None)).iter().all(|line| !line.contains("barrier_age")));
-        let follows = told(&metrics, &now(&[], None));
+        assert!(nonzero_lines(&metrics, &sample(&[(3, 7)], None)).iter().all(|line| !line.contains("barrier_age")));
+        let follows = nonzero_lines(&metrics, &sample(&[], None));
         assert!(follows.iter().all(|line| !line.contains("peer_lag")), "{follows:#?}");
     }
 }

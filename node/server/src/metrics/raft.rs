@@ -1,6 +1,6 @@
 //! Metrics of Raft and of the replicated state.
 
-use super::{Seconds, counter, figure, gauge};
+use super::{SecondsGauge, register_counter, register_gauge, to_gauge_value};
 use claviger_ledger::LedgerMetrics;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
@@ -8,20 +8,20 @@ use prometheus_client::registry::{Registry, Unit};
 use std::sync::atomic::Ordering::Relaxed;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Peer {
+struct PeerLabel {
     peer: u64,
 }
 
 pub(super) struct RaftMetrics {
-    leads: Gauge,
-    votes: Gauge,
+    is_leader: Gauge,
+    is_voter: Gauge,
     leader: Gauge,
     term: Gauge,
-    last: Gauge,
-    applied: Gauge,
+    last_log_index: Gauge,
+    applied_index: Gauge,
     founded: Gauge,
-    peers_lag: Family<Peer, Gauge>,
-    peers_lag_time: Family<Peer, Seconds>,
+    peers_lag: Family<PeerLabel, Gauge>,
+    peers_lag_time: Family<PeerLabel, SecondsGauge>,
     snapshots_taken: Counter,
     snapshots_installed: Counter,
     snapshots_resumed: Counter,
@@ -44,44 +44,44 @@ impl RaftMetrics {
         let refused_help = "Received snapshots that were not valid";
         let disputes_help = "Times that a voter reported another state than this node's as of the same log entry";
         RaftMetrics {
-            leads: gauge(r, "raft_is_leader", "1 while this node leads"),
-            votes: gauge(r, "raft_is_voter", "1 while this node votes, 0 on a learner"),
-            leader: gauge(r, "raft_leader_id", leader_help),
-            term: gauge(r, "raft_term", "The newest term that this node knows"),
-            last: gauge(r, "raft_last_log_index", "Log index of the last entry that this node has"),
-            applied: gauge(r, "raft_applied_index", "Log index of the last entry applied"),
-            founded: gauge(r, "founded", "1 once the node has applied the initialization of its cluster"),
+            is_leader: register_gauge(r, "raft_is_leader", "1 while this node leads"),
+            is_voter: register_gauge(r, "raft_is_voter", "1 while this node votes, 0 on a learner"),
+            leader: register_gauge(r, "raft_leader_id", leader_help),
+            term: register_gauge(r, "raft_term", "The newest term that this node knows"),
+            last_log_index: register_gauge(r, "raft_last_log_index", "Log index of the last entry that this node has"),
+            applied_index: register_gauge(r, "raft_applied_index", "Log index of the last entry applied"),
+            founded: register_gauge(r, "founded", "1 once the node has applied the initialization of its cluster"),
             peers_lag,
             peers_lag_time,
-            snapshots_taken: counter(r, "snapshots_taken", taken_help),
-            snapshots_installed: counter(r, "snapshots_installed", installed_help),
-            snapshots_resumed: counter(r, "snapshots_resumed", resumed_help),
-            snapshots_refused: counter(r, "snapshots_refused", refused_help),
-            disputes: counter(r, "state_disputes", disputes_help),
+            snapshots_taken: register_counter(r, "snapshots_taken", taken_help),
+            snapshots_installed: register_counter(r, "snapshots_installed", installed_help),
+            snapshots_resumed: register_counter(r, "snapshots_resumed", resumed_help),
+            snapshots_refused: register_counter(r, "snapshots_refused", refused_help),
+            disputes: register_counter(r, "state_disputes", disputes_help),
         }
     }
 
-    pub fn note(&self, now: &LedgerMetrics) {
-        self.leads.set(i64::from(now.leads));
-        self.votes.set(i64::from(now.votes));
-        self.leader.set(now.leader.map_or(0, |node| figure(node.0)));
-        self.term.set(figure(now.term));
-        self.last.set(figure(now.last_log_index));
-        self.applied.set(figure(now.applied_index));
-        self.founded.set(i64::from(now.founded));
+    pub fn update(&self, sample: &LedgerMetrics) {
+        self.is_leader.set(i64::from(sample.is_leader));
+        self.is_voter.set(i64::from(sample.is_voter));
+        self.leader.set(sample.leader.map_or(0, |node| to_gauge_value(node.0)));
+        self.term.set(to_gauge_value(sample.term));
+        self.last_log_index.set(to_gauge_value(sample.last_log_index));
+        self.applied_index.set(to_gauge_value(sample.applied_index));
+        self.founded.set(i64::from(sample.initialized));
         // Filled again at each scrape, to leave out removed members, and all members when this node no longer leads.
         self.peers_lag.clear();
-        for (node, lag) in &now.peers_lag {
-            self.peers_lag.get_or_create(&Peer { peer: node.0 }).set(figure(*lag));
+        for (node, lag) in &sample.peers_lag {
+            self.peers_lag.get_or_create(&PeerLabel { peer: node.0 }).set(to_gauge_value(*lag));
         }
         self.peers_lag_time.clear();
-        for (node, lag) in &now.peers_lag_time {
-            self.peers_lag_time.get_or_create(&Peer { peer: node.0 }).set(lag.as_secs_f64());
+        for (node, lag) in &sample.peers_lag_time {
+            self.peers_lag_time.get_or_create(&PeerLabel { peer: node.0 }).set(lag.as_secs_f64());
         }
-        self.snapshots_taken.inner().store(now.snapshots_taken, Relaxed);
-        self.snapshots_installed.inner().store(now.snapshots_installed, Relaxed);
-        self.snapshots_resumed.inner().store(now.snapshots_resumed, Relaxed);
-        self.snapshots_refused.inner().store(now.snapshots_refused, Relaxed);
-        self.disputes.inner().store(now.disputes, Relaxed);
+        self.snapshots_taken.inner().store(sample.snapshots_taken, Relaxed);
+        self.snapshots_installed.inner().store(sample.snapshots_installed, Relaxed);
+        self.snapshots_resumed.inner().store(sample.snapshots_resumed, Relaxed);
+        self.snapshots_refused.inner().store(sample.snapshots_refused, Relaxed);
+        self.disputes.inner().store(sample.disputes, Relaxed);
     }
 }

@@ -1,6 +1,6 @@
 //! Metrics of the seal, the ceremony, the audit log and the read index, set at each scrape.
 
-use super::{Now, Seconds, figure, gauge};
+use super::{NodeMetricsSample, SecondsGauge, register_gauge, to_gauge_value};
 use parking_lot::Mutex;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::{MetricType, family::Family, gauge::Gauge};
@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 /// A gauge that is left out of the output while it has no value.
 #[derive(Clone, Debug, Default)]
-struct Perhaps(Arc<Mutex<Option<f64>>>);
+struct OptionalGauge(Arc<Mutex<Option<f64>>>);
 
-impl EncodeMetric for Perhaps {
+impl EncodeMetric for OptionalGauge {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {
         let value = *self.0.lock();
         value.map_or(Ok(()), |value| encoder.encode_gauge(&value))
@@ -28,7 +28,7 @@ impl EncodeMetric for Perhaps {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Share {
+struct ShareLabel {
     share: u32,
 }
 
@@ -37,26 +37,26 @@ pub(super) struct StateMetrics {
     serving: Gauge,
     ceremony_open: Gauge,
     ceremony_shares: Gauge,
-    audit_pages: Gauge,
-    audit_unsigned_pages: Gauge,
-    audit_book_failed: Gauge,
+    audit_records: Gauge,
+    audit_unsigned_records: Gauge,
+    audit_log_failed: Gauge,
     barrier_terms: Gauge,
-    barrier_age: Perhaps,
-    hsm_up: Perhaps,
-    cluster_time: Perhaps,
+    barrier_age: OptionalGauge,
+    hsm_up: OptionalGauge,
+    cluster_time: OptionalGauge,
     clock_leapt: Gauge,
-    shares: Family<Share, Seconds>,
+    shares: Family<ShareLabel, SecondsGauge>,
 }
 
 impl StateMetrics {
     pub fn register(r: &mut Registry) -> Self {
-        let barrier_age = Perhaps::default();
+        let barrier_age = OptionalGauge::default();
         let help = "Time since the last confirmed read barrier began";
         r.register_with_unit("barrier_age", help, Unit::Seconds, barrier_age.clone());
-        let hsm_up = Perhaps::default();
+        let hsm_up = OptionalGauge::default();
         let hsm_help = "1 while the node's HSM works; absent without an HSM";
         r.register("hsm_up", hsm_help, hsm_up.clone());
-        let cluster_time = Perhaps::default();
+        let cluster_time = OptionalGauge::default();
         let help = "The time that the nodes have agreed on, since 1970; absent before the initialization";
         r.register_with_unit("cluster_time", help, Unit::Seconds, cluster_time.clone());
         let shares = Family::default();
@@ -69,40 +69,40 @@ impl StateMetrics {
         let shares_help = "Shares that the ceremony on this node has received";
         let unsigned_help = "Records of this node's audit book that the node has not signed yet";
         StateMetrics {
-            open: gauge(r, "seal_open", open_help),
-            serving: gauge(r, "serving", "1 while the node can answer calls that use keys"),
-            ceremony_open: gauge(r, "ceremony_open", ceremony_help),
-            ceremony_shares: gauge(r, "ceremony_shares", shares_help),
-            audit_pages: gauge(r, "audit_pages", "Records in this node's audit book"),
-            audit_unsigned_pages: gauge(r, "audit_unsigned_pages", unsigned_help),
-            audit_book_failed: gauge(r, "audit_book_failed", "1 while the audit book cannot be written"),
-            barrier_terms: gauge(r, "barrier_terms", terms_help),
+            open: register_gauge(r, "seal_open", open_help),
+            serving: register_gauge(r, "serving", "1 while the node can answer calls that use keys"),
+            ceremony_open: register_gauge(r, "ceremony_open", ceremony_help),
+            ceremony_shares: register_gauge(r, "ceremony_shares", shares_help),
+            audit_records: register_gauge(r, "audit_pages", "Records in this node's audit book"),
+            audit_unsigned_records: register_gauge(r, "audit_unsigned_pages", unsigned_help),
+            audit_log_failed: register_gauge(r, "audit_book_failed", "1 while the audit book cannot be written"),
+            barrier_terms: register_gauge(r, "barrier_terms", terms_help),
             barrier_age,
             hsm_up,
             cluster_time,
-            clock_leapt: gauge(r, "clock_leapt", "1 for a day after the clock of this node has leapt"),
+            clock_leapt: register_gauge(r, "clock_leapt", "1 for a day after the clock of this node has leapt"),
             shares,
         }
     }
 
-    pub fn note(&self, now: &Now) {
-        self.open.set(i64::from(now.open));
-        self.serving.set(i64::from(now.serving));
-        self.ceremony_open.set(i64::from(now.ceremony_shares.is_some()));
-        self.ceremony_shares.set(figure(now.ceremony_shares.unwrap_or(0) as u64));
-        self.audit_pages.set(figure(now.audit_pages));
-        self.audit_unsigned_pages.set(figure(now.audit_unsigned_pages));
-        self.audit_book_failed.set(i64::from(now.audit_book_failed));
-        self.barrier_terms.set(figure(now.barrier_terms as u64));
-        *self.barrier_age.0.lock() = now.barrier_age.map(|age| age.as_secs_f64());
-        *self.hsm_up.0.lock() = now.hsm_up.map(|up| f64::from(u8::from(up)));
-        *self.cluster_time.0.lock() = (now.cluster_time.0 > 0).then(|| now.cluster_time.0 as f64 / 1e3);
-        self.clock_leapt.set(i64::from(now.clock_leapt));
+    pub fn update(&self, sample: &NodeMetricsSample) {
+        self.open.set(i64::from(sample.open));
+        self.serving.set(i64::from(sample.serving));
+        self.ceremony_open.set(i64::from(sample.ceremony_shares.is_some()));
+        self.ceremony_shares.set(to_gauge_value(sample.ceremony_shares.unwrap_or(0) as u64));
+        self.audit_records.set(to_gauge_value(sample.audit_records));
+        self.audit_unsigned_records.set(to_gauge_value(sample.audit_unsigned_records));
+        self.audit_log_failed.set(i64::from(sample.audit_log_failed));
+        self.barrier_terms.set(to_gauge_value(sample.barrier_terms as u64));
+        *self.barrier_age.0.lock() = sample.barrier_age.map(|age| age.as_secs_f64());
+        *self.hsm_up.0.lock() = sample.hsm_up.map(|up| f64::from(u8::from(up)));
+        *self.cluster_time.0.lock() = (sample.cluster_time.0 > 0).then(|| sample.cluster_time.0 as f64 / 1e3);
+        self.clock_leapt.set(i64::from(sample.clock_leapt));
         // Filled again at each scrape: there may be fewer shares now.
         self.shares.clear();
-        for (index, proven) in &now.shares {
+        for (index, proven) in &sample.shares {
             let seconds = proven.map_or(0.0, |time| time.0 as f64 / 1e3);
-            self.shares.get_or_create(&Share { share: u32::from(*index) }).set(seconds);
+            self.shares.get_or_create(&ShareLabel { share: u32::from(*index) }).set(seconds);
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Calls that wait for approval by custodians: list, approve, withdraw, and set the policy. `commit_change` decides
 //! which calls must wait.
 
-use super::change::{ATTEMPTS_MAX, Replay, RequestStamp};
+use super::change::{CHANGE_ATTEMPTS_MAX, OptionalIdempotencyKey, ReplayableResult};
 use super::{ReadOptions, RequestContext, Service};
 use claviger_core::approval::{ApprovalPolicy, ApprovalRecord};
-use claviger_core::decide::{self, ApproveRequestRequest, PendingApprovals, Verdict};
+use claviger_core::decide::{self, ApprovalListPage, ApprovalVerdict, ApproveRequestRequest};
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::member_list::Custodians;
 use claviger_core::name::RequestId;
@@ -12,43 +12,46 @@ use claviger_core::policy::action::{ApproveRequest, ListApprovals, SetApprovalPo
 use claviger_core::policy::{Action, Cluster};
 use claviger_core::record::Version;
 use claviger_env::entropy;
-use claviger_ledger::Proof;
+use claviger_ledger::ClusterProof;
 
 /// Pending calls per page. Even at full length they fit into one message.
-const PAGE: usize = 32;
+const APPROVALS_PER_PAGE: usize = 32;
 
 /// The pending calls, with what a custodian's tool needs to verify them.
-pub struct Approvals {
+pub struct ApprovalsPage {
     /// Pending calls, and those that were carried out.
-    pub petitions: PendingApprovals,
+    pub pending: ApprovalListPage,
     /// The custodians that may approve; none if the cluster is not opened by custodians.
     pub custodians: Option<Custodians>,
     /// Proves the cluster config.
-    pub proof: Proof,
+    pub proof: ClusterProof,
     /// The revision that it reflects.
-    pub sequence: u64,
+    pub revision: u64,
 }
 
-impl Replay for (ApprovalRecord, usize) {
+impl ReplayableResult for (ApprovalRecord, usize) {
     /// Approving twice has no further effect, so no answer is kept.
-    fn replay(_: &[u8]) -> Option<Self> {
+    fn from_stored_bytes(_: &[u8]) -> Option<Self> {
         None
     }
 }
 
 impl Service {
-    pub async fn list_approvals(&self, ctx: &RequestContext, after: Option<[u8; 32]>) -> Result<Approvals, Error> {
-        let (_admitted, reading) = self.long_call(ctx, ReadOptions::default()).await?;
-        drop(self.permit::<ListApprovals>(ctx.caller()?, Cluster, &reading)?);
-        ctx.rests_on(&reading);
-        let petitions =
-            decide::petitions(&reading.opened()?.txn_ctx(&reading.view, self.env.clock.now()), after, PAGE)?;
-        let (custodians, sequence) = (self.custodians(&reading.view), reading.sequence());
-        Ok(Approvals {
-            petitions,
+    pub async fn list_approvals(&self, ctx: &RequestContext, after: Option<[u8; 32]>) -> Result<ApprovalsPage, Error> {
+        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        drop(self.authorize::<ListApprovals>(ctx.caller()?, Cluster, &read_view)?);
+        ctx.set_read_view(&read_view);
+        let pending = decide::list_approvals(
+            &read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
+            after,
+            APPROVALS_PER_PAGE,
+        )?;
+        let (custodians, revision) = (self.custodians(&read_view.ledger), read_view.revision());
+        Ok(ApprovalsPage {
+            pending,
             custodians,
-            proof: self.ledger.proof().ok_or(UnavailableReason::NotInitialized)?,
-            sequence,
+            proof: self.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?,
+            revision,
         })
     }
 
@@ -58,8 +61,8 @@ impl Service {
         ctx: &RequestContext,
         req: ApproveRequestRequest,
     ) -> Result<((ApprovalRecord, usize), Version), Error> {
-        self.change::<ApproveRequest, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
-            decide::approve_request(txn_ctx, permit, &req, stamp, drbg)
+        self.commit_change::<ApproveRequest, _>(ctx, Cluster, None, |txn_ctx, permit, metadata, drbg| {
+            decide::approve_request(txn_ctx, permit, &req, metadata, drbg)
         })
         .await
     }
@@ -67,37 +70,49 @@ impl Service {
     pub async fn withdraw_request(
         &self,
         ctx: &RequestContext,
-        (id, request): (RequestId, RequestStamp),
+        (id, idempotency_key): (RequestId, OptionalIdempotencyKey),
     ) -> Result<Version, Error> {
-        let done = self.change::<WithdrawRequest, ()>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-            decide::withdraw_request(txn_ctx, permit, id, stamp, drbg)
-        });
-        done.await.map(|((), version)| version)
+        let change = self.commit_change::<WithdrawRequest, ()>(
+            ctx,
+            Cluster,
+            idempotency_key,
+            |txn_ctx, permit, metadata, drbg| decide::withdraw_request(txn_ctx, permit, id, metadata, drbg),
+        );
+        change.await.map(|((), version)| version)
     }
 
     /// Refuses a change that still waits for approvals before any work is done for it. `commit_change` checks the
     /// approvals again.
-    pub(crate) async fn may_begin<A: Action<On = Cluster>>(
+    pub(crate) async fn check_approvals_early<A: Action<On = Cluster>>(
         &self,
         ctx: &RequestContext,
-        request: &RequestStamp,
+        idempotency_key: &OptionalIdempotencyKey,
     ) -> Result<(), Error> {
-        for _ in 0..ATTEMPTS_MAX {
-            let reading = ctx.reading(ReadOptions::default()).await?;
-            let permit = self.permit::<A>(ctx.caller()?, Cluster, &reading)?;
+        for _ in 0..CHANGE_ATTEMPTS_MAX {
+            let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+            let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;
             let verdict = {
-                let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.env.clock.now());
-                if request.as_ref().map_or(Ok(None), |asked| decide::replay(&txn_ctx, &permit, asked))?.is_some() {
+                let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+                if idempotency_key
+                    .as_ref()
+                    .map_or(Ok(None), |key| decide::find_stored_outcome(&txn_ctx, &permit, key))?
+                    .is_some()
+                {
                     return Ok(());
                 }
-                let drbg = &mut entropy::drbg(&*self.env.entropy);
-                let nothing = decide::nothing(&txn_ctx, &permit, drbg);
-                decide::approved(&txn_ctx, &ctx.requested(A::OPERATION, request.as_ref())?, nothing, drbg)?
+                let drbg = &mut entropy::new_drbg(&*self.env.entropy);
+                let empty_decision = decide::empty_decision(&txn_ctx, &permit, drbg);
+                decide::check_approvals(
+                    &txn_ctx,
+                    &ctx.to_approval_request(A::OPERATION, idempotency_key.as_ref())?,
+                    empty_decision,
+                    drbg,
+                )?
             };
-            drop(reading);
-            let Verdict::NeedsApproval(txn, why) = verdict else { return Ok(()) };
-            if self.bookkeeping(txn).await? {
-                return Err(why.into());
+            drop(read_view);
+            let ApprovalVerdict::NeedsApproval(txn, error) = verdict else { return Ok(()) };
+            if self.try_commit_internal(txn).await? {
+                return Err(error.into());
             }
         }
         Err(UnavailableReason::Contended.into())
@@ -107,11 +122,14 @@ impl Service {
     pub async fn set_approval_policy(
         &self,
         ctx: &RequestContext,
-        (policy, request): (ApprovalPolicy, RequestStamp),
+        (policy, idempotency_key): (ApprovalPolicy, OptionalIdempotencyKey),
     ) -> Result<Version, Error> {
-        let done = self.change::<SetApprovalPolicy, ()>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-            decide::set_approval_policy(txn_ctx, permit, &policy, stamp, drbg)
-        });
-        done.await.map(|((), version)| version)
+        let change = self.commit_change::<SetApprovalPolicy, ()>(
+            ctx,
+            Cluster,
+            idempotency_key,
+            |txn_ctx, permit, metadata, drbg| decide::set_approval_policy(txn_ctx, permit, &policy, metadata, drbg),
+        );
+        change.await.map(|((), version)| version)
     }
 }

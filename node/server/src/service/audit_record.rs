@@ -1,8 +1,8 @@
 //! Builds the audit records of calls, and of what the node does by itself.
 
 use super::Service;
-use super::items::Keys;
-use claviger_core::audit::{AuditRecord, OpenedBy, OutcomeWord};
+use super::audit_items::KeyNames;
+use claviger_core::audit::{AuditRecord, OpenedBy, OutcomeCode};
 use claviger_core::crypto::sha256;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
@@ -10,27 +10,36 @@ use claviger_core::name::{Digest, Identity, KeyHash, KeyName, TxnId, VerifyingKe
 use claviger_core::policy::{Caller, Operation};
 
 /// The content of an audit record.
-pub(crate) struct Entry<'a> {
+pub(crate) struct AuditRecordFields<'a> {
     pub operation: Operation,
     pub caller: Option<&'a Caller>,
-    pub keys: &'a Keys,
+    pub keys: &'a KeyNames,
     /// The subject if it is not a key, and one changed detail. Both are texts of `claviger_core::audit::subject`.
     pub subject: Option<&'a String>,
     pub detail: Option<&'a String>,
-    pub outcome: OutcomeWord,
+    pub outcome: OutcomeCode,
     pub revision: u64,
     /// The proposed transaction, and the hash of the audit record that is stored with it.
     pub proposed: Option<(TxnId, Digest)>,
 }
 
-const NO_KEYS: &Keys = &Keys { resource: None, destination: None };
+const NO_KEYS: &KeyNames = &KeyNames { resource: None, destination: None };
 
-impl Entry<'_> {
+impl AuditRecordFields<'_> {
     /// The fields for an operation that succeeded and has no caller on this node.
-    fn own(operation: Operation) -> Self {
-        let outcome = OutcomeWord::Ok;
+    fn without_caller(operation: Operation) -> Self {
+        let outcome = OutcomeCode::Ok;
         let (subject, detail) = (None, None);
-        Entry { operation, caller: None, keys: NO_KEYS, subject, detail, outcome, revision: 0, proposed: None }
+        AuditRecordFields {
+            operation,
+            caller: None,
+            keys: NO_KEYS,
+            subject,
+            detail,
+            outcome,
+            revision: 0,
+            proposed: None,
+        }
     }
 }
 
@@ -44,34 +53,37 @@ impl Service {
     }
 
     /// An audit record, not written yet. While the node is sealed there is no key for the HMAC, so the record names no key.
-    pub(crate) fn audit_record(&self, entry: &Entry<'_>) -> AuditRecord {
-        let opened = self.seal.opened().ok();
+    pub(crate) fn build_audit_record(&self, fields: &AuditRecordFields<'_>) -> AuditRecord {
+        let opened = self.seal.unsealed_keys().ok();
         let tag = |name: &KeyName| {
-            opened
-                .as_ref()
-                .map(|opened| opened.key_cache.audit_tag(name).unwrap_or_else(|| opened.tags.of(&opened.keyring, name)))
+            opened.as_ref().map(|opened| {
+                opened.key_cache.audit_tag(name).unwrap_or_else(|| opened.tags.tag_of_key(&opened.keyring, name))
+            })
         };
-        let tag_text = |text: &String| opened.as_ref().map(|opened| opened.tags.of_text(&opened.keyring, text));
+        let tag_text = |text: &String| opened.as_ref().map(|opened| opened.tags.tag_of_text(&opened.keyring, text));
         AuditRecord {
             number: 0,
             time: self.env.clock.now(),
             node: self.config.node,
-            caller: entry.caller.map(|c| c.identity().clone()),
-            key_hash: entry.caller.map(|c| *c.key_hash()),
-            operation: Some(self.audit_name(entry.operation)),
-            resource: entry.keys.resource.as_ref().and_then(tag).or_else(|| entry.subject.and_then(tag_text)),
-            destination: entry.keys.destination.as_ref().and_then(tag).or_else(|| entry.detail.and_then(tag_text)),
-            outcome: entry.outcome,
-            revision: entry.revision,
+            caller: fields.caller.map(|c| c.identity().clone()),
+            key_hash: fields.caller.map(|c| *c.key_hash()),
+            operation: Some(self.audit_name(fields.operation)),
+            resource: fields.keys.resource.as_ref().and_then(tag).or_else(|| fields.subject.and_then(tag_text)),
+            destination: fields.keys.destination.as_ref().and_then(tag).or_else(|| fields.detail.and_then(tag_text)),
+            outcome: fields.outcome,
+            revision: fields.revision,
             count: 1,
-            txn: entry.proposed.map(|(txn, _)| txn),
-            intent: entry.proposed.map(|(_, intent)| intent),
+            txn: fields.proposed.map(|(txn, _)| txn),
+            intent: fields.proposed.map(|(_, intent)| intent),
         }
     }
 
     /// Records a share that a peer relayed to the unseal ceremony on this node.
-    pub(crate) fn record_relayed_share<T>(&self, bearer: &Identity, taken: &Result<T, Error>) -> Result<(), Error> {
-        let record = self.audit_record(&Entry { outcome: OutcomeWord::of(taken), ..Entry::own(Operation::OfferShare) });
+    pub(crate) fn record_relayed_share<T>(&self, bearer: &Identity, result: &Result<T, Error>) -> Result<(), Error> {
+        let record = self.build_audit_record(&AuditRecordFields {
+            outcome: OutcomeCode::from_result(result),
+            ..AuditRecordFields::without_caller(Operation::OfferShare)
+        });
         self.audit_log
             .write(AuditRecord { caller: Some(bearer.clone()), ..record })
             .map_err(|_| UnavailableReason::AuditLogFull.into())
@@ -79,17 +91,21 @@ impl Service {
 
     /// Records that a peer asked for the root key and received it. Only this node's audit log is sure to have a record
     /// of that.
-    pub(crate) fn record_root_given(&self, key: &VerifyingKey) -> Result<(), Error> {
-        let record =
-            self.audit_record(&Entry { outcome: OutcomeWord::RootGiven, ..Entry::own(Operation::BeginUnseal) });
+    pub(crate) fn record_root_key_given(&self, key: &VerifyingKey) -> Result<(), Error> {
+        let record = self.build_audit_record(&AuditRecordFields {
+            outcome: OutcomeCode::RootGiven,
+            ..AuditRecordFields::without_caller(Operation::BeginUnseal)
+        });
         let key_hash = Some(KeyHash(sha256(&[&key.0]).0));
         self.audit_log.write(AuditRecord { key_hash, ..record }).map_err(|_| UnavailableReason::AuditLogFull.into())
     }
 
     /// Records that this node was opened. If the audit log cannot be written, the node is open but refuses requests.
     pub(crate) fn record_opening(&self, by: OpenedBy) {
-        let record =
-            self.audit_record(&Entry { outcome: OutcomeWord::Opened(by), ..Entry::own(Operation::BeginUnseal) });
+        let record = self.build_audit_record(&AuditRecordFields {
+            outcome: OutcomeCode::Opened(by),
+            ..AuditRecordFields::without_caller(Operation::BeginUnseal)
+        });
         if let Err(why) = self.audit_log.write(record) {
             tracing::error!(%why, "the opening of the node is not in the audit book yet");
         }

@@ -1,17 +1,17 @@
 //! Many items in one call, with one read view. Each item is authorized, answered and recorded on its own.
 
+use super::audit_items::{AuditItems, KeyNames};
 use super::caller_access::CallerAccess;
-use super::crypto::{ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyUse, ReEncryptRequest};
-use super::items::{Items, Keys};
-use super::workers::compute_in_turns;
-use super::{ReadOptions, Reading, RequestContext, Service};
-use crate::key_cache::{Decrypted, Encrypted, ReEncrypted};
-use claviger_core::audit::OutcomeWord;
+use super::crypto::{COMPUTE_ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyOperation, ReEncryptRequest};
+use super::workers::compute_items_on_workers;
+use super::{ReadOptions, ReadView, RequestContext, Service};
+use crate::key_cache::{DecryptOutput, EncryptOutput, ReEncryptOutput};
+use claviger_core::audit::OutcomeCode;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::mutation;
 use claviger_core::policy::action::{BatchDecrypt, BatchEncrypt, BatchReEncrypt};
 use claviger_core::policy::{Action, Cluster};
-use claviger_core::record::View;
+use claviger_core::record::RecordView;
 use claviger_core::txn::Precondition;
 
 pub const BATCH_ITEMS_MAX: usize = 100;
@@ -25,15 +25,15 @@ pub struct BatchRequest<T> {
     read: ReadOptions,
 }
 
-pub struct Batched<T> {
+pub struct BatchResponse<T> {
     /// One for each item, in order.
     pub answers: Vec<Result<T, Error>>,
     /// The revision that all answers reflect.
-    pub sequence: u64,
+    pub revision: u64,
 }
 
 #[allow(private_bounds, reason = "only this module decides which requests a batch may hold")]
-impl<T: KeyUse> BatchRequest<T> {
+impl<T: KeyOperation> BatchRequest<T> {
     /// Items that could not be parsed hold their error, and are answered with it.
     ///
     /// # Errors
@@ -45,15 +45,16 @@ impl<T: KeyUse> BatchRequest<T> {
             _ => return Err(InvalidRequest::TooManyInRequest("items: 100 at most").into()),
         }
         let items: Vec<_> = items.collect();
-        if items.iter().flatten().map(KeyUse::bytes).sum::<usize>() > BATCH_BYTES_MAX {
+        if items.iter().flatten().map(KeyOperation::payload_bytes).sum::<usize>() > BATCH_BYTES_MAX {
             return Err(InvalidRequest::TooLong("a batch of more than 3 MiB").into());
         }
         Ok(BatchRequest { items, read })
     }
 
-    fn begun(&self) -> Items {
-        let keys = |item: &Result<T, Error>| item.as_ref().map_or_else(|_| Keys::default(), KeyUse::keys);
-        Items::begun(T::OPERATION, self.items.iter().map(keys))
+    fn audit_items(&self) -> AuditItems {
+        let keys =
+            |item: &Result<T, Error>| item.as_ref().map_or_else(|_| KeyNames::default(), KeyOperation::key_names);
+        AuditItems::new(T::OPERATION, self.items.iter().map(keys))
     }
 }
 
@@ -62,99 +63,115 @@ impl Service {
         &self,
         ctx: &RequestContext,
         req: BatchRequest<EncryptRequest>,
-    ) -> Result<Batched<Encrypted>, Error> {
-        self.batch::<BatchEncrypt, _>(ctx, req).await
+    ) -> Result<BatchResponse<EncryptOutput>, Error> {
+        self.run_batch::<BatchEncrypt, _>(ctx, req).await
     }
 
     pub async fn batch_decrypt(
         &self,
         ctx: &RequestContext,
         req: BatchRequest<DecryptRequest>,
-    ) -> Result<Batched<Decrypted>, Error> {
-        self.batch::<BatchDecrypt, _>(ctx, req).await
+    ) -> Result<BatchResponse<DecryptOutput>, Error> {
+        self.run_batch::<BatchDecrypt, _>(ctx, req).await
     }
 
     pub async fn batch_re_encrypt(
         &self,
         ctx: &RequestContext,
         req: BatchRequest<ReEncryptRequest>,
-    ) -> Result<Batched<ReEncrypted>, Error> {
-        self.batch::<BatchReEncrypt, _>(ctx, req).await
+    ) -> Result<BatchResponse<ReEncryptOutput>, Error> {
+        self.run_batch::<BatchReEncrypt, _>(ctx, req).await
     }
 
     /// One read view serves all items. Its age is checked after the last item.
-    async fn batch<A, U>(&self, ctx: &RequestContext, req: BatchRequest<U>) -> Result<Batched<U::Done>, Error>
+    async fn run_batch<A, U>(
+        &self,
+        ctx: &RequestContext,
+        req: BatchRequest<U>,
+    ) -> Result<BatchResponse<U::Output>, Error>
     where
         A: Action<On = Cluster>,
-        U: KeyUse,
+        U: KeyOperation,
     {
-        ctx.holds(req.begun());
+        ctx.set_items(req.audit_items());
         let BatchRequest { mut items, read } = req;
-        for _ in 0..ATTEMPTS_MAX {
-            let (_admitted, mut reading) = self.long_call(ctx, read).await?;
-            let _leave = self.permit::<A>(ctx.caller()?, Cluster, &reading)?;
-            let fast = CallerAccess::new(self, ctx.caller()?, &reading).if_fast(|access| each(access, &items));
+        for _ in 0..COMPUTE_ATTEMPTS_MAX {
+            let (_admission, mut read_view) = self.admit_long_call(ctx, read).await?;
+            let _permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;
+            let fast = CallerAccess::new(self, ctx.caller()?, &read_view)
+                .try_run_inline(|access| execute_items(access, &items));
             let answers = match fast {
                 Some(answers) => answers,
                 None => {
-                    let (before, start) = (self.relied_on::<A, U>(ctx, &reading, &items)?, (reading.age_limit(), read));
-                    drop(reading);
-                    let answer = |item: &Result<U, Error>, _: &Reading, access: &CallerAccess<'_>| one(access, item);
-                    let turns = compute_in_turns(&ctx.service, ctx.caller()?, start, ctx.time_left(), items, answer);
+                    let (before, start) =
+                        (self.dependency_versions::<A, U>(ctx, &read_view, &items)?, (read_view.age_limit(), read));
+                    drop(read_view);
+                    let answer =
+                        |item: &Result<U, Error>, _: &ReadView, access: &CallerAccess<'_>| execute_item(access, item);
+                    let turns =
+                        compute_items_on_workers(&ctx.service, ctx.caller()?, start, ctx.time_left(), items, answer);
                     let (answers, limit);
                     (answers, items, limit) = Box::pin(turns).await;
                     // The workers may take longer than a read view stays valid. The answers are valid for the last read
                     // view if no record that they depend on has changed.
-                    reading = self.read_now(limit);
-                    if self.relied_on::<A, U>(ctx, &reading, &items)? != before {
+                    read_view = self.current_read_view(limit);
+                    if self.dependency_versions::<A, U>(ctx, &read_view, &items)? != before {
                         continue;
                     }
                     answers?
                 }
             };
-            if self.within(reading.age_limit()) {
-                ctx.rests_on(&reading);
-                ctx.items_came_to(answers.iter().map(OutcomeWord::of));
-                return Ok(Batched { answers, sequence: reading.sequence() });
+            if self.is_still_fresh(read_view.age_limit()) {
+                ctx.set_read_view(&read_view);
+                ctx.set_item_outcomes(answers.iter().map(OutcomeCode::from_result));
+                return Ok(BatchResponse { answers, revision: read_view.revision() });
             }
         }
         Err(UnavailableReason::Overloaded.into())
     }
 
     /// The versions of the records that the answers depend on: the caller's rights, and the keys.
-    fn relied_on<A: Action<On = Cluster>, U: KeyUse>(
+    fn dependency_versions<A: Action<On = Cluster>, U: KeyOperation>(
         &self,
         ctx: &RequestContext,
-        reading: &Reading,
+        read_view: &ReadView,
         items: &[Result<U, Error>],
     ) -> Result<Vec<Precondition>, Error> {
-        let (permit, keyring) = (self.permit::<A>(ctx.caller()?, Cluster, reading)?, &reading.opened()?.keyring);
-        let names =
-            items.iter().flatten().map(KeyUse::keys).flat_map(|keys| [keys.resource, keys.destination]).flatten();
-        let keys =
-            names.map(|name| keyring.key_record(&name)).map(|key| Precondition::Exact(key, reading.view.version(&key)));
+        let (permit, keyring) = (self.authorize::<A>(ctx.caller()?, Cluster, read_view)?, &read_view.opened()?.keyring);
+        let names = items
+            .iter()
+            .flatten()
+            .map(KeyOperation::key_names)
+            .flat_map(|keys| [keys.resource, keys.destination])
+            .flatten();
+        let keys = names
+            .map(|name| keyring.key_record_key(&name))
+            .map(|key| Precondition::Exact(key, read_view.ledger.version(&key)));
         Ok(keys.chain(permit.preconditions().iter().copied()).collect())
     }
 }
 
-fn one<U: KeyUse>(access: &CallerAccess<'_>, item: &Result<U, Error>) -> Result<U::Done, Error> {
-    item.as_ref().map_err(Clone::clone)?.attempt(access)
+fn execute_item<U: KeyOperation>(access: &CallerAccess<'_>, item: &Result<U, Error>) -> Result<U::Output, Error> {
+    item.as_ref().map_err(Clone::clone)?.execute(access)
 }
 
-fn each<U: KeyUse>(access: &CallerAccess<'_>, items: &[Result<U, Error>]) -> Vec<Result<U::Done, Error>> {
-    let mut answers = items.iter().map(|item| one(access, item)).collect();
+fn execute_items<U: KeyOperation>(
+    access: &CallerAccess<'_>,
+    items: &[Result<U, Error>],
+) -> Vec<Result<U::Output, Error>> {
+    let mut answers = items.iter().map(|item| execute_item(access, item)).collect();
     if mutation!(BadItemSpoils) {
-        spoil(&mut answers);
+        fail_items_after_first_error(&mut answers);
     }
     answers
 }
 
 /// For a planted bug: every item after the first failed one fails with the same error.
-fn spoil<T>(answers: &mut Vec<Result<T, Error>>) {
+fn fail_items_after_first_error<T>(answers: &mut Vec<Result<T, Error>>) {
     let bad = answers.iter().position(Result::is_err);
-    if let Some((at, Err(why))) = bad.map(|at| (at, answers.swap_remove(at))) {
+    if let Some((at, Err(error))) = bad.map(|at| (at, answers.swap_remove(at))) {
         let after = answers.len() - at;
         answers.truncate(at);
-        answers.extend((0..=after).map(|_| Err(why.clone())));
+        answers.extend((0..=after).map(|_| Err(error.clone())));
     }
 }

@@ -1,7 +1,7 @@
 //! One caller's use of keys with one read view. Each use is authorized on its own, but the caller's rights are looked
 //! up only once, since a read view does not change.
 
-use super::{Reading, Service};
+use super::{ReadView, Service};
 use crate::authorizer::CallerRights;
 use crate::key_cache::KeyAccess;
 use claviger_core::error::Error;
@@ -9,30 +9,30 @@ use claviger_core::policy::{Action, Caller, Permit};
 
 /// The rights of a caller, and access to the keys.
 pub struct CallerAccess<'a> {
-    standing: Result<CallerRights, Error>,
+    rights: Result<CallerRights, Error>,
     key_access: Result<KeyAccess<'a>, Error>,
 }
 
 impl<'a> CallerAccess<'a> {
     /// If the node is sealed, each use of a key returns that error.
-    pub(super) fn new(service: &'a Service, caller: &Caller, reading: &'a Reading) -> Self {
-        let standing = service.authorizer.standing(caller, &reading.view, reading.opened.as_deref());
-        CallerAccess { standing, key_access: service.key_access(reading) }
+    pub(super) fn new(service: &'a Service, caller: &Caller, read_view: &'a ReadView) -> Self {
+        let rights = service.authorizer.rights_of(caller, &read_view.ledger, read_view.opened.as_deref());
+        CallerAccess { rights, key_access: service.key_access(read_view) }
     }
 
-    pub(super) fn on_worker(self) -> Self {
-        CallerAccess { key_access: self.key_access.map(KeyAccess::on_worker), ..self }
+    pub(super) fn for_worker_thread(self) -> Self {
+        CallerAccess { key_access: self.key_access.map(KeyAccess::for_worker_thread), ..self }
     }
 
     /// Runs `work`. None if it met a slow operation, and must be repeated on a worker.
-    pub(super) fn if_fast<T>(self, work: impl FnOnce(&Self) -> T) -> Option<T> {
-        let done = work(&self);
-        (!self.key_access.is_ok_and(|keys| keys.wants_worker())).then_some(done)
+    pub(super) fn try_run_inline<T>(self, work: impl FnOnce(&Self) -> T) -> Option<T> {
+        let output = work(&self);
+        (!self.key_access.is_ok_and(|keys| keys.needs_worker())).then_some(output)
     }
 
     /// Authorizes `A`.
-    pub(super) fn permit<A: Action>(&self, on: A::On) -> Result<Permit<A>, Error> {
-        self.standing.as_ref().map_err(Clone::clone)?.authorise(on)
+    pub(super) fn authorize<A: Action>(&self, on: A::On) -> Result<Permit<A>, Error> {
+        self.rights.as_ref().map_err(Clone::clone)?.authorize(on)
     }
 
     /// The keys; `Sealed` if the node is sealed.

@@ -1,249 +1,263 @@
 //! How a change is made: read, authorize, decide, propose. If a record that the decision relied on has changed
 //! meanwhile, it is decided again.
 
-use super::{ReadOptions, Reading, RequestContext, Service};
+use super::{ReadOptions, ReadView, RequestContext, Service};
 use claviger_core::codec::Canonical;
-use claviger_core::decide::{self, Decision, IdempotencyKey, Replayed, TxnContext, TxnMetadata, Verdict};
+use claviger_core::decide::{self, ApprovalVerdict, Decision, IdempotencyKey, StoredOutcome, TxnContext, TxnMetadata};
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::key::KeyRecord;
 use claviger_core::policy::{Action, Cluster, Operation, Permit};
 use claviger_core::record::Version;
-use claviger_core::txn::{Conflict, Outcome, Txn};
+use claviger_core::txn::{Conflict, Txn, TxnOutcome};
 use claviger_core::{buggify, mutation};
 use claviger_env::{entropy, runtime};
-use claviger_ledger::{ProposeFailed, Unknown};
+use claviger_ledger::{InDoubtTxn, ProposeFailed};
 use tokio::sync::oneshot;
 
 /// How often a change is decided before it fails as `Contended`, because other calls keep changing the same records.
-pub(super) const ATTEMPTS_MAX: usize = 64;
+pub(super) const CHANGE_ATTEMPTS_MAX: usize = 64;
 
 /// Why a rehearsal node refuses changes. A change made there would be lost with its disk: for example a new key, and
 /// all data that it encrypted.
-const REHEARSAL: &str =
+const REHEARSAL_REFUSAL: &str =
     "this node only rehearses a restore, and takes no changes: name the nodes of the real cluster in CLAVIGER_ADDR";
 
 /// The idempotency key of a logical call, with the content of its request. None if the caller sent none.
-pub type RequestStamp = Option<IdempotencyKey>;
+pub type OptionalIdempotencyKey = Option<IdempotencyKey>;
 
 /// The result of a change, as it is stored for a repeated request.
-pub(crate) trait Replay: Sized {
+pub(crate) trait ReplayableResult: Sized {
     /// Parses what `decide` stored.
-    fn replay(kept: &[u8]) -> Option<Self>;
+    fn from_stored_bytes(stored: &[u8]) -> Option<Self>;
 }
 
-impl Replay for () {
-    fn replay(kept: &[u8]) -> Option<()> {
-        kept.is_empty().then_some(())
+impl ReplayableResult for () {
+    fn from_stored_bytes(stored: &[u8]) -> Option<()> {
+        stored.is_empty().then_some(())
     }
 }
 
-impl Replay for u64 {
-    fn replay(kept: &[u8]) -> Option<u64> {
-        kept.try_into().ok().map(u64::from_be_bytes)
+impl ReplayableResult for u64 {
+    fn from_stored_bytes(stored: &[u8]) -> Option<u64> {
+        stored.try_into().ok().map(u64::from_be_bytes)
     }
 }
 
-impl Replay for KeyRecord {
-    fn replay(kept: &[u8]) -> Option<KeyRecord> {
-        KeyRecord::from_bytes(kept).ok()
+impl ReplayableResult for KeyRecord {
+    fn from_stored_bytes(stored: &[u8]) -> Option<KeyRecord> {
+        KeyRecord::from_bytes(stored).ok()
     }
 }
 
 /// The outcome of one proposal.
 #[derive(Clone, Copy)]
-enum Settled {
+enum ProposalOutcome {
     Accepted(Version),
-    Again,
+    Conflict,
 }
 
 impl Service {
     /// Makes a change. `decide` is called with the permit for `A` on `on`, and again after each conflict.
-    pub(crate) async fn change<A, T>(
+    pub(crate) async fn commit_change<A, T>(
         &self,
         ctx: &RequestContext,
         on: A::On,
-        request: RequestStamp,
+        idempotency_key: OptionalIdempotencyKey,
         decide: impl Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<T>, Error>,
     ) -> Result<(T, Version), Error>
     where
         A: Action<On: Clone>,
-        T: Replay,
+        T: ReplayableResult,
     {
-        self.answered(A::OPERATION)?;
-        let mut at_date = false;
-        for _ in 0..ATTEMPTS_MAX {
-            let reading = ctx.reading(ReadOptions::default()).await?;
-            let permit = self.permit::<A>(ctx.caller()?, on.clone(), &reading)?;
+        self.check_seal_state(A::OPERATION)?;
+        let mut clocks_compared = false;
+        for _ in 0..CHANGE_ATTEMPTS_MAX {
+            let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+            let permit = self.authorize::<A>(ctx.caller()?, on.clone(), &read_view)?;
             if A::OPERATION != Operation::SealAll && self.ledger.is_rehearsal() {
-                return Err(InvalidRequest::Unmet(REHEARSAL).into());
+                return Err(InvalidRequest::FailedPrecondition(REHEARSAL_REFUSAL).into());
             }
-            if !at_date && self.must_compare_clocks(&reading.view) {
-                drop((permit, reading));
+            if !clocks_compared && self.must_compare_clocks(&read_view.ledger) {
+                drop((permit, read_view));
                 self.compare_clocks().await;
-                at_date = true;
+                clocks_compared = true;
                 continue;
             }
-            if let Some(done) = replayed(&permit, &reading, &request)? {
-                ctx.was_done_before(done.1);
-                return Ok(done);
+            if let Some(earlier_result) = read_stored_result(&permit, &read_view, &idempotency_key)? {
+                ctx.mark_replayed(earlier_result.1);
+                return Ok(earlier_result);
             }
-            let verdict = self.decided(ctx, &reading, permit, &request, &decide);
-            let level = reading.view.feature_level();
-            drop(reading);
+            let verdict = self.decide_change(ctx, &read_view, permit, &idempotency_key, &decide);
+            let level = read_view.ledger.feature_level();
+            drop(read_view);
             if matches!(verdict, Err(Error::InvalidRequest(InvalidRequest::NeedsUpgrade))) {
                 // Any higher level may be enough for this change.
-                self.await_level(FeatureLevel(level.0 + 1)).await?;
+                self.await_feature_level(FeatureLevel(level.0 + 1)).await?;
                 continue;
             }
             let decision = match verdict? {
-                Verdict::Go(decision) => decision,
-                Verdict::NeedsApproval(txn, why) => match self.settle(txn).await? {
-                    Settled::Accepted(_) => return Err(why.into()),
-                    Settled::Again => continue,
+                ApprovalVerdict::Proceed(decision) => decision,
+                ApprovalVerdict::NeedsApproval(txn, error) => match self.propose_and_await_outcome(txn).await? {
+                    ProposalOutcome::Accepted(_) => return Err(error.into()),
+                    ProposalOutcome::Conflict => continue,
                 },
             };
-            match settle_even_if_abandoned(ctx, decision.txn).await? {
-                Settled::Accepted(version) => {
-                    ctx.reflects(version);
+            match propose_in_detached_task(ctx, decision.txn).await? {
+                ProposalOutcome::Accepted(version) => {
+                    ctx.set_revision(version);
                     return Ok((decision.outcome, version));
                 }
-                Settled::Again => {}
+                ProposalOutcome::Conflict => {}
             }
         }
         Err(UnavailableReason::Contended.into())
     }
 
-    fn decided<A: Action, T>(
+    fn decide_change<A: Action, T>(
         &self,
         ctx: &RequestContext,
-        reading: &Reading,
+        read_view: &ReadView,
         permit: Permit<A>,
-        request: &RequestStamp,
+        idempotency_key: &OptionalIdempotencyKey,
         decide: impl Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<T>, Error>,
-    ) -> Result<Verdict<T>, Error> {
+    ) -> Result<ApprovalVerdict<T>, Error> {
         let clock = self.clock_watch.read();
-        let txn_ctx =
-            TxnContext { clock_confirmed: clock.confirmed, ..reading.opened()?.txn_ctx(&reading.view, clock.now) };
-        let intent = ctx.intent();
-        let stamp = TxnMetadata { request: request.clone(), page: Some(intent.to_bytes()) };
-        let drbg = &mut entropy::drbg(&*self.env.entropy);
-        let decision = decide(&txn_ctx, permit, stamp, drbg)?;
-        let verdict = decide::approved(&txn_ctx, &ctx.requested(A::OPERATION, request.as_ref())?, decision, drbg)?;
-        if let Verdict::Go(decision) = &verdict {
-            ctx.proposed(decision.txn.id, &intent);
+        let txn_ctx = TxnContext {
+            clock_confirmed: clock.confirmed,
+            ..read_view.opened()?.txn_ctx(&read_view.ledger, clock.now)
+        };
+        let intent = ctx.intent_record();
+        let metadata = TxnMetadata { request: idempotency_key.clone(), audit_record: Some(intent.to_bytes()) };
+        let drbg = &mut entropy::new_drbg(&*self.env.entropy);
+        let decision = decide(&txn_ctx, permit, metadata, drbg)?;
+        let verdict = decide::check_approvals(
+            &txn_ctx,
+            &ctx.to_approval_request(A::OPERATION, idempotency_key.as_ref())?,
+            decision,
+            drbg,
+        )?;
+        if let ApprovalVerdict::Proceed(decision) = &verdict {
+            ctx.set_proposed_txn(decision.txn.id, &intent);
         }
         Ok(verdict)
     }
 
     /// Proposes a transaction and waits until its outcome is known.
-    async fn settle(&self, txn: Txn) -> Result<Settled, Error> {
-        let asked = Unknown { id: txn.id, txn_count: txn.txn_count };
+    async fn propose_and_await_outcome(&self, txn: Txn) -> Result<ProposalOutcome, Error> {
+        let as_unknown = InDoubtTxn { id: txn.id, txn_count: txn.txn_count };
         let waits = buggify!("changes wait before they are proposed");
         if waits && buggify!("one of them waits long") {
             runtime::sleep(self.config.request_wait).await;
         }
         let mut proposed = self.ledger.propose(txn, self.config.request_wait).await;
         if proposed.is_ok() && buggify!("a known outcome is asked for again") {
-            proposed = Err(ProposeFailed::Unknown(asked));
+            proposed = Err(ProposeFailed::Unknown(as_unknown));
         }
         let outcome = match proposed {
-            Err(ProposeFailed::Unknown(_)) if mutation!(DecideWithoutCancel) => return Ok(Settled::Again),
+            Err(ProposeFailed::Unknown(_)) if mutation!(DecideWithoutCancel) => return Ok(ProposalOutcome::Conflict),
             Err(ProposeFailed::Unknown(unknown)) => {
                 let id = unknown.id;
                 self.ledger
-                    .cancel(unknown, self.config.request_wait)
+                    .resolve_or_cancel(unknown, self.config.request_wait)
                     .await
                     .map_err(|_| UnavailableReason::Unknown(id))?
             }
-            other => other.map_err(not_proposed)?,
+            other => other.map_err(proposal_error)?,
         };
         match outcome {
-            Outcome::Accepted(version) => Ok(Settled::Accepted(version)),
-            Outcome::Refused(Conflict::Moving) => Err(UnavailableReason::Moving.into()),
-            Outcome::Refused(Conflict::Unlawful) => Err(InternalError("a transaction of ours broke the rules").into()),
-            Outcome::Refused(conflict) => {
-                self.ledger.await_conflict(&conflict, self.config.request_wait).await.map_err(super::unavailable)?;
-                Ok(Settled::Again)
+            TxnOutcome::Accepted(version) => Ok(ProposalOutcome::Accepted(version)),
+            TxnOutcome::Refused(Conflict::Moving) => Err(UnavailableReason::MembersChanging.into()),
+            TxnOutcome::Refused(Conflict::Unlawful) => {
+                Err(InternalError("a transaction of ours broke the rules").into())
+            }
+            TxnOutcome::Refused(conflict) => {
+                self.ledger
+                    .wait_until_conflict_applied(&conflict, self.config.request_wait)
+                    .await
+                    .map_err(super::to_unavailable_error)?;
+                Ok(ProposalOutcome::Conflict)
             }
         }
     }
 
     /// The stored result of an earlier call with the same idempotency key, if there is one. For callers that need it
     /// before [`Service::commit_change`].
-    pub(crate) async fn done_before<A: Action<On = Cluster>, T: Replay>(
+    pub(crate) async fn find_earlier_result<A: Action<On = Cluster>, T: ReplayableResult>(
         &self,
         ctx: &RequestContext,
-        request: &RequestStamp,
+        idempotency_key: &OptionalIdempotencyKey,
     ) -> Result<Option<(T, Version)>, Error> {
-        let reading = ctx.reading(ReadOptions::default()).await?;
-        let permit = self.permit::<A>(ctx.caller()?, Cluster, &reading)?;
-        let done = replayed(&permit, &reading, request)?;
-        if let Some((_, version)) = &done {
-            ctx.was_done_before(*version);
+        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+        let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;
+        let earlier_result = read_stored_result(&permit, &read_view, idempotency_key)?;
+        if let Some((_, version)) = &earlier_result {
+            ctx.mark_replayed(*version);
         }
-        Ok(done)
+        Ok(earlier_result)
     }
 
     /// Proposes a transaction of the node itself, once. False if there was a conflict; the node's periodic tasks try
     /// again.
-    pub(crate) async fn bookkeeping(&self, txn: Txn) -> Result<bool, Error> {
-        Ok(self.commit(txn).await?.is_some())
+    pub(crate) async fn try_commit_internal(&self, txn: Txn) -> Result<bool, Error> {
+        Ok(self.try_commit(txn).await?.is_some())
     }
 
     /// As [`Service::try_commit_internal`], with the revision of the change.
-    pub(crate) async fn commit(&self, txn: Txn) -> Result<Option<Version>, Error> {
-        Ok(match self.settle(txn).await? {
-            Settled::Accepted(version) => Some(version),
-            Settled::Again => None,
+    pub(crate) async fn try_commit(&self, txn: Txn) -> Result<Option<Version>, Error> {
+        Ok(match self.propose_and_await_outcome(txn).await? {
+            ProposalOutcome::Accepted(version) => Some(version),
+            ProposalOutcome::Conflict => None,
         })
     }
 }
 
 /// Proposes a transaction and awaits its outcome in a separate task. If the caller hangs up, the change may still take
 /// effect, and the audit record must say so.
-async fn settle_even_if_abandoned(ctx: &RequestContext, txn: Txn) -> Result<Settled, Error> {
-    let (service, abandoned, id) = (ctx.service.clone(), ctx.if_abandoned(), txn.id);
+async fn propose_in_detached_task(ctx: &RequestContext, txn: Txn) -> Result<ProposalOutcome, Error> {
+    let (service, abandoned, id) = (ctx.service.clone(), ctx.take_over_on_drop(), txn.id);
     let abandoned = Some(abandoned).filter(|_| !mutation!(HangUpNotFollowed));
-    let (answer, answered) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     runtime::spawn(async move {
-        let settled = service.settle(txn).await;
+        let proposal_outcome = service.propose_and_await_outcome(txn).await;
         // The send fails if the caller has hung up. It may also hang up later, while its answer waits for other nodes.
-        let _ = answer.send(settled.clone());
+        let _ = sender.send(proposal_outcome.clone());
         let Some(abandoned) = abandoned else { return };
         let Ok(ctx) = abandoned.await else { return };
-        let outcome = settled.and_then(|settled| match settled {
-            Settled::Accepted(version) => Ok(version),
-            Settled::Again => Err(UnavailableReason::Deadline.into()),
+        let outcome = proposal_outcome.and_then(|proposal_outcome| match proposal_outcome {
+            ProposalOutcome::Accepted(version) => Ok(version),
+            ProposalOutcome::Conflict => Err(UnavailableReason::Deadline.into()),
         });
-        let outcome = outcome.map(|version| ctx.reflects(version));
-        drop(ctx.close(outcome).await);
+        let outcome = outcome.map(|version| ctx.set_revision(version));
+        drop(ctx.audit_answer(outcome).await);
     });
-    answered.await.map_err(|_| UnavailableReason::Unknown(id))?
+    receiver.await.map_err(|_| UnavailableReason::Unknown(id))?
 }
 
 /// The stored result of the same request, if there is one.
-fn replayed<A: Action, T: Replay>(
+fn read_stored_result<A: Action, T: ReplayableResult>(
     permit: &Permit<A>,
-    reading: &Reading,
-    request: &RequestStamp,
+    read_view: &ReadView,
+    idempotency_key: &OptionalIdempotencyKey,
 ) -> Result<Option<(T, Version)>, Error> {
-    let Some(asked) = request else { return Ok(None) };
-    let txn_ctx = reading.opened()?.txn_ctx(&reading.view, reading.view.revision().cluster_time);
-    let Some(Replayed { outcome, version }) = decide::replay(&txn_ctx, permit, asked)? else { return Ok(None) };
+    let Some(key) = idempotency_key else { return Ok(None) };
+    let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, read_view.ledger.applied_position().cluster_time);
+    let Some(StoredOutcome { outcome, version }) = decide::find_stored_outcome(&txn_ctx, permit, key)? else {
+        return Ok(None);
+    };
     if mutation!(RequestForgotten) {
         return Ok(None);
     }
-    let outcome = T::replay(&outcome).ok_or(InternalError("a kept answer cannot be read"))?;
+    let outcome = T::from_stored_bytes(&outcome).ok_or(InternalError("a kept answer cannot be read"))?;
     Ok(Some((outcome, version)))
 }
 
-fn not_proposed(why: ProposeFailed) -> Error {
-    match why {
+fn proposal_error(error: ProposeFailed) -> Error {
+    match error {
         ProposeFailed::Unknown(unknown) => UnavailableReason::Unknown(unknown.id).into(),
         ProposeFailed::NoQuorum => UnavailableReason::NoQuorum.into(),
-        ProposeFailed::NotAuthor => UnavailableReason::Sealed.into(),
+        ProposeFailed::CannotSign => UnavailableReason::Sealed.into(),
         ProposeFailed::TooLarge => InvalidRequest::TooLong("the change").into(),
         ProposeFailed::Stopped => UnavailableReason::Stopping.into(),
     }

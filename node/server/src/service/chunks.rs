@@ -8,15 +8,15 @@
 //! The call that opens the stream has an audit record. All chunks share a second record, which counts them. It is
 //! written before the last chunk is sent, or when the stream fails.
 
+use super::audit_items::KeyNames;
 use super::caller_access::CallerAccess;
-use super::caller_limit::Admitted;
-use super::crypto::ATTEMPTS_MAX;
-use super::idle::{Touched, Watched};
-use super::items::Keys;
-use super::{ReadOptions, Reading, RequestContext, Service};
-pub use crate::key_cache::ChunkCourse;
+use super::caller_limit::Admission;
+use super::crypto::COMPUTE_ATTEMPTS_MAX;
+use super::idle_timeout::{IdleTimeoutStream, IdleTimer};
+use super::{ReadOptions, ReadView, RequestContext, Service};
+pub use crate::key_cache::ChunkProcessor;
 use crate::key_cache::{self, StreamKey};
-use claviger_core::ciphertext::{Context, Cutter, StreamHeader, StreamOpener, StreamSealer};
+use claviger_core::ciphertext::{Chunker, EncryptionContext, StreamHeader, StreamOpener, StreamSealer};
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::name::KeyName;
 use claviger_core::policy::Caller;
@@ -34,10 +34,10 @@ pub const PIECE_BYTES_MAX: usize = 131_072;
 /// How long a stream may go without a new piece and without an answer being read, in milliseconds.
 pub const STREAM_IDLE_MS_MAX: u64 = 300_000;
 /// Chunks that are processed with one read view. The last piece may add a few more.
-const CHUNKS_AT_ONCE: usize = 8;
+const CHUNKS_PER_READ_VIEW: usize = 8;
 
 /// A message of the caller: first the start of the stream, then bytes.
-pub enum Piece<A> {
+pub enum StreamInput<A> {
     Start(A),
     Bytes(SecretBytes),
 }
@@ -45,7 +45,7 @@ pub enum Piece<A> {
 pub struct EncryptStreamRequest {
     pub name: KeyName,
     /// Authenticated with every chunk.
-    pub context: Context,
+    pub context: EncryptionContext,
     /// The read view reflects at least this revision.
     pub min_revision: u64,
 }
@@ -53,7 +53,7 @@ pub struct EncryptStreamRequest {
 pub struct DecryptStreamRequest {
     pub name: KeyName,
     /// The context that the stream was encrypted with.
-    pub context: Context,
+    pub context: EncryptionContext,
     /// The first 112 bytes of the encrypted stream. The pieces hold the rest.
     pub header: Vec<u8>,
     /// The read view reflects at least this revision.
@@ -62,17 +62,17 @@ pub struct DecryptStreamRequest {
 
 /// The start of an encryption or decryption.
 pub trait StreamStart: Send + Sync + 'static {
-    type Course: ChunkCourse + 'static;
+    type Processor: ChunkProcessor + 'static;
     fn name(&self) -> &KeyName;
     /// The read view must reflect at least this revision.
     fn min_revision(&self) -> u64;
     /// Authorizes the caller and begins.
     #[doc(hidden)]
-    fn begin(&self, access: &CallerAccess<'_>) -> Result<Self::Course, Error>;
+    fn begin(&self, access: &CallerAccess<'_>) -> Result<Self::Processor, Error>;
 }
 
 impl StreamStart for EncryptStreamRequest {
-    type Course = StreamSealer;
+    type Processor = StreamSealer;
     fn name(&self) -> &KeyName {
         &self.name
     }
@@ -80,12 +80,12 @@ impl StreamStart for EncryptStreamRequest {
         self.min_revision
     }
     fn begin(&self, access: &CallerAccess<'_>) -> Result<StreamSealer, Error> {
-        key_cache::begin_sealing(access.key_access()?, access.permit(self.name.clone())?, &self.context)
+        key_cache::begin_stream_encryption(access.key_access()?, access.authorize(self.name.clone())?, &self.context)
     }
 }
 
 impl StreamStart for DecryptStreamRequest {
-    type Course = StreamOpener;
+    type Processor = StreamOpener;
     fn name(&self) -> &KeyName {
         &self.name
     }
@@ -93,12 +93,17 @@ impl StreamStart for DecryptStreamRequest {
         self.min_revision
     }
     fn begin(&self, access: &CallerAccess<'_>) -> Result<StreamOpener, Error> {
-        key_cache::begin_opening(access.key_access()?, access.permit(self.name.clone())?, &self.header, &self.context)
+        key_cache::begin_stream_decryption(
+            access.key_access()?,
+            access.authorize(self.name.clone())?,
+            &self.header,
+            &self.context,
+        )
     }
 }
 
 /// A stream that was authorized to begin.
-pub struct Chunks<C, P> {
+pub struct ChunkStream<C, P> {
     service: Arc<Service>,
     caller: Caller,
     name: KeyName,
@@ -108,73 +113,79 @@ pub struct Chunks<C, P> {
     /// The request that all chunks belong to; none once it is recorded.
     ctx: Option<RequestContext>,
     pieces: P,
-    cutter: Option<Cutter>,
+    cutter: Option<Chunker>,
     /// None after the last chunk, or after a failure.
-    course: Option<C>,
+    processor: Option<C>,
     /// Chunks that wait to be sent.
-    made: VecDeque<SecretBytes>,
+    output: VecDeque<SecretBytes>,
     stopping: BoxFuture<'static, ()>,
-    touched: Touched,
-    _admitted: Admitted,
+    idle_timer: IdleTimer,
+    _admission: Admission,
 }
 
 impl Service {
     /// Reads the first piece, and authorizes the stream.
-    pub async fn open_chunks<A, P>(
+    pub async fn open_chunk_stream<A, P>(
         self: &Arc<Self>,
         ctx: &RequestContext,
         mut pieces: P,
-    ) -> Result<Chunks<A::Course, P>, Error>
+    ) -> Result<ChunkStream<A::Processor, P>, Error>
     where
         A: StreamStart,
-        P: Stream<Item = Result<Piece<A>, Error>> + Send + Unpin + 'static,
+        P: Stream<Item = Result<StreamInput<A>, Error>> + Send + Unpin + 'static,
     {
         let first =
             runtime::timeout(self.config.request_wait, pieces.next()).await.map_err(|_| UnavailableReason::Deadline)?;
-        let Some(Piece::Start(req)) = first.transpose()? else { return Err(NOT_STARTED) };
-        ctx.is_about(Keys::one(req.name()));
-        self.answered(ctx.operation())?;
+        let Some(StreamInput::Start(req)) = first.transpose()? else { return Err(NOT_STARTED) };
+        ctx.set_keys(KeyNames::single(req.name()));
+        self.check_seal_state(ctx.operation())?;
         let caller = ctx.caller()?;
-        let admitted = self.streams.try_enter(*caller.key_hash())?;
-        for _ in 0..ATTEMPTS_MAX {
+        let admission = self.streams.try_admit(*caller.key_hash())?;
+        for _ in 0..COMPUTE_ATTEMPTS_MAX {
             let read = ReadOptions { min_revision: req.min_revision(), allow_stale_ms: 0 };
-            let reading = ctx.reading(read).await?;
-            let course = req.begin(&CallerAccess::new(self, caller, &reading))?;
-            if self.within(reading.age_limit()) {
-                ctx.rests_on(&reading);
-                return Ok(self.chunks((caller.clone(), req.name().clone()), course, &reading, pieces, admitted));
+            let read_view = ctx.await_read_view(read).await?;
+            let processor = req.begin(&CallerAccess::new(self, caller, &read_view))?;
+            if self.is_still_fresh(read_view.age_limit()) {
+                ctx.set_read_view(&read_view);
+                return Ok(self.new_chunk_stream(
+                    (caller.clone(), req.name().clone()),
+                    processor,
+                    &read_view,
+                    pieces,
+                    admission,
+                ));
             }
         }
         Err(UnavailableReason::Overloaded.into())
     }
 
-    fn chunks<C: ChunkCourse, P>(
+    fn new_chunk_stream<C: ChunkProcessor, P>(
         self: &Arc<Self>,
         (caller, name): (Caller, KeyName),
-        course: C,
-        reading: &Reading,
+        processor: C,
+        read_view: &ReadView,
         pieces: P,
-        admitted: Admitted,
-    ) -> Chunks<C, P> {
-        let ctx = self.chunk_stream_ctx(&caller, C::CHUNK);
-        ctx.is_about(Keys::one(&name));
+        admission: Admission,
+    ) -> ChunkStream<C, P> {
+        let ctx = self.begin_chunk_stream_request(&caller, C::CHUNK_OPERATION);
+        ctx.set_keys(KeyNames::single(&name));
         let mut stopping = self.stopping.subscribe();
-        let stopped = async move { stopping.until(|stops| stops.then_some(())).await };
-        Chunks {
+        let stopped = async move { stopping.wait_for(|stops| stops.then_some(())).await };
+        ChunkStream {
             service: self.clone(),
             caller,
             name,
-            header: *course.header(),
-            revision: reading.sequence(),
+            header: *processor.header(),
+            revision: read_view.revision(),
             ctx: Some(ctx),
             pieces,
-            cutter: Some(Cutter::new(C::CHUNK_BYTES)),
-            course: Some(course),
-            made: VecDeque::new(),
+            cutter: Some(Chunker::new(C::CHUNK_BYTES)),
+            processor: Some(processor),
+            output: VecDeque::new(),
             // The stream also ends if the service is dropped.
             stopping: Box::pin(stopped.map(drop)),
-            touched: Touched::now(),
-            _admitted: admitted,
+            idle_timer: IdleTimer::start(),
+            _admission: admission,
         }
     }
 }
@@ -182,7 +193,7 @@ impl Service {
 const NOT_STARTED: Error =
     Error::InvalidRequest(InvalidRequest::BadRequest("the start of the stream in its first frame, and only there"));
 
-impl<C, P> Chunks<C, P> {
+impl<C, P> ChunkStream<C, P> {
     /// The stream's header, which precedes the chunks.
     pub fn header(&self) -> &StreamHeader {
         &self.header
@@ -194,52 +205,57 @@ impl<C, P> Chunks<C, P> {
     }
 }
 
-impl<C, P, A> Chunks<C, P>
+impl<C, P, A> ChunkStream<C, P>
 where
-    C: ChunkCourse + 'static,
-    P: Stream<Item = Result<Piece<A>, Error>> + Send + Unpin + 'static,
+    C: ChunkProcessor + 'static,
+    P: Stream<Item = Result<StreamInput<A>, Error>> + Send + Unpin + 'static,
     A: StreamStart,
 {
     /// The finished chunks; an error ends the stream. A decrypted text is complete only if the stream ends without an error.
-    pub fn answers(self) -> impl Stream<Item = Result<SecretBytes, Error>> + Send + 'static {
-        let touched = self.touched.clone();
+    pub fn into_output_stream(self) -> impl Stream<Item = Result<SecretBytes, Error>> + Send + 'static {
+        let idle_timer = self.idle_timer.clone();
         let answers = stream::unfold(Some(self), |chunks| async move {
             let mut chunks = chunks?;
-            match chunks.next().await {
+            match chunks.next_output_chunk().await {
                 Ok(Some(chunk)) => Some((Ok(chunk), Some(chunks))),
                 Ok(None) => None,
-                Err(why) => Some((Err(chunks.end(why).await), None)),
+                Err(error) => Some((Err(chunks.audit_failure(error).await), None)),
             }
         });
-        Watched::new(answers, touched, Duration::from_millis(STREAM_IDLE_MS_MAX), UnavailableReason::Deadline.into())
+        IdleTimeoutStream::new(
+            answers,
+            idle_timer,
+            Duration::from_millis(STREAM_IDLE_MS_MAX),
+            UnavailableReason::Deadline.into(),
+        )
     }
 
-    async fn next(&mut self) -> Result<Option<SecretBytes>, Error> {
-        if self.made.is_empty() {
-            let Some(course) = self.course.take() else { return Ok(None) };
-            let (chunks, last) = self.gather().await?;
-            let key = self.judged().await?;
-            let (made, course) = key_cache::work(&key, course, &chunks, last.as_ref())?;
-            (self.made, self.course) = (made.into(), course);
+    async fn next_output_chunk(&mut self) -> Result<Option<SecretBytes>, Error> {
+        if self.output.is_empty() {
+            let Some(processor) = self.processor.take() else { return Ok(None) };
+            let (chunks, last) = self.receive_chunks().await?;
+            let key = self.reauthorize().await?;
+            let (output, processor) = key_cache::process_chunks(&key, processor, &chunks, last.as_ref())?;
+            (self.output, self.processor) = (output.into(), processor);
         }
-        let Some(chunk) = self.made.pop_front() else { return Ok(None) };
-        self.hand_over(chunk).await.map(Some)
+        let Some(chunk) = self.output.pop_front() else { return Ok(None) };
+        self.release_chunk(chunk).await.map(Some)
     }
 
     /// Waits for a whole chunk or the end of the input, and adds more chunks that have arrived already, up to the limit.
-    async fn gather(&mut self) -> Result<(Vec<SecretBytes>, Option<SecretBytes>), Error> {
+    async fn receive_chunks(&mut self) -> Result<(Vec<SecretBytes>, Option<SecretBytes>), Error> {
         let mut chunks = Vec::new();
-        while chunks.len() < CHUNKS_AT_ONCE {
+        while chunks.len() < CHUNKS_PER_READ_VIEW {
             let piece = match chunks.is_empty() {
-                true => self.piece().await?,
-                false => match self.piece().now_or_never() {
+                true => self.receive_piece().await?,
+                false => match self.receive_piece().now_or_never() {
                     Some(piece) => piece?,
                     None => break,
                 },
             };
             match (piece, &mut self.cutter) {
                 (Some(piece), Some(cutter)) => chunks.extend(cutter.feed(&piece)),
-                (None, cutter) => return Ok((chunks, cutter.take().map(Cutter::rest))),
+                (None, cutter) => return Ok((chunks, cutter.take().map(Chunker::into_last_chunk))),
                 (Some(_), None) => return Err(InternalError("a stream went on behind its end").into()),
             }
         }
@@ -247,61 +263,61 @@ where
     }
 
     /// The next piece; none at the end of the input.
-    async fn piece(&mut self) -> Result<Option<SecretBytes>, Error> {
+    async fn receive_piece(&mut self) -> Result<Option<SecretBytes>, Error> {
         let piece = match select(&mut self.stopping, self.pieces.next()).await {
             Either::Left(((), _)) => return Err(UnavailableReason::Stopping.into()),
             Either::Right((piece, _)) => piece.transpose()?,
         };
-        self.touched.touch();
+        self.idle_timer.reset();
         match piece {
             None => Ok(None),
-            Some(Piece::Bytes(bytes)) => Ok(Some(bytes)),
-            Some(Piece::Start(_)) => Err(NOT_STARTED),
+            Some(StreamInput::Bytes(bytes)) => Ok(Some(bytes)),
+            Some(StreamInput::Start(_)) => Err(NOT_STARTED),
         }
     }
 
     /// Checks the caller's rights and the key's state with a new read view.
-    async fn judged(&mut self) -> Result<Arc<StreamKey>, Error> {
-        self.ctx().known()?;
-        self.service.answered(C::CHUNK)?;
-        let reading = self.service.reading(ReadOptions::default()).await?;
+    async fn reauthorize(&mut self) -> Result<Arc<StreamKey>, Error> {
+        self.ctx().authenticated()?;
+        self.service.check_seal_state(C::CHUNK_OPERATION)?;
+        let read_view = self.service.await_read_view(ReadOptions::default()).await?;
         let key = {
-            let access = CallerAccess::new(&self.service, &self.caller, &reading);
-            let permit = access.permit::<C::Leave>(self.name.clone())?;
-            key_cache::stream_key(access.key_access()?, permit, &self.header).map(Arc::new)?
+            let access = CallerAccess::new(&self.service, &self.caller, &read_view);
+            let permit = access.authorize::<C::RequiredAction>(self.name.clone())?;
+            key_cache::look_up_stream_key(access.key_access()?, permit, &self.header).map(Arc::new)?
         };
-        self.ctx().rests_on(&reading);
+        self.ctx().set_read_view(&read_view);
         Ok(key)
     }
 
     /// Returns a chunk if the newest read view is fresh enough; otherwise checks rights and key again first. Writes the
     /// audit record before the last chunk.
-    async fn hand_over(&mut self, chunk: SecretBytes) -> Result<SecretBytes, Error> {
-        for _ in 0..ATTEMPTS_MAX {
-            if self.ctx().still_stands() {
-                self.ctx().chunk_came_through();
-                return self.closed_with(chunk).await;
+    async fn release_chunk(&mut self, chunk: SecretBytes) -> Result<SecretBytes, Error> {
+        for _ in 0..COMPUTE_ATTEMPTS_MAX {
+            if self.ctx().may_send_answer() {
+                self.ctx().count_sent_chunk();
+                return self.audit_if_last_chunk(chunk).await;
             }
-            self.judged().await?;
+            self.reauthorize().await?;
         }
         Err(UnavailableReason::Overloaded.into())
     }
 
-    async fn closed_with(&mut self, chunk: SecretBytes) -> Result<SecretBytes, Error> {
-        if self.course.is_some() || !self.made.is_empty() {
+    async fn audit_if_last_chunk(&mut self, chunk: SecretBytes) -> Result<SecretBytes, Error> {
+        if self.processor.is_some() || !self.output.is_empty() {
             return Ok(chunk);
         }
         let ctx = self.ctx.take().expect("a stream ends once");
-        ctx.close(Ok(chunk)).await.into_inner()
+        ctx.audit_answer(Ok(chunk)).await.into_inner()
     }
 
     /// Writes the audit record with the error, if there is none yet.
-    async fn end(&mut self, why: Error) -> Error {
-        let Some(ctx) = self.ctx.take() else { return why };
+    async fn audit_failure(&mut self, error: Error) -> Error {
+        let Some(ctx) = self.ctx.take() else { return error };
         // Otherwise an old read view would replace the real error with `Overloaded`.
-        ctx.rests_on_nothing();
-        let closed: Result<(), Error> = ctx.close(Err(why.clone())).await.into_inner();
-        closed.err().unwrap_or(why)
+        ctx.clear_read_view();
+        let audited: Result<(), Error> = ctx.audit_answer(Err(error.clone())).await.into_inner();
+        audited.err().unwrap_or(error)
     }
 
     fn ctx(&self) -> &RequestContext {

@@ -15,19 +15,19 @@ const SETTLED_AFTER: Duration = Duration::from_secs(600);
 
 pub(crate) struct ClockWatch {
     clock: Arc<dyn Clock>,
-    state: Mutex<State>,
+    state: Mutex<ClockWatchState>,
 }
 
-struct State {
+struct ClockWatchState {
     /// Wall clock minus boottime at the last reading, in milliseconds.
     offset_ms: i64,
-    leap: Option<Leap>,
+    jump: Option<ClockJump>,
     /// True if most voters had the same time when they were last asked, and the clock has not jumped since.
     confirmed: bool,
 }
 
 #[derive(Clone, Copy)]
-struct Leap {
+struct ClockJump {
     /// When the last jump was seen, in boottime.
     at: Duration,
     /// The offset before the first jump.
@@ -38,50 +38,50 @@ struct Leap {
 pub(crate) struct ClockReading {
     pub now: UnixMs,
     /// What the wall clock would show without the jumps of the last day.
-    pub steady: UnixMs,
+    pub without_jumps: UnixMs,
     /// Time since the last jump, if that is less than a day.
-    pub since_leap: Option<Duration>,
+    pub since_jump: Option<Duration>,
     pub confirmed: bool,
 }
 
 impl ClockReading {
     /// The earlier of the wall clock with and without its jumps: both agree that this time has passed.
-    pub(crate) fn earlier(&self) -> UnixMs {
-        self.now.min(self.steady)
+    pub(crate) fn earliest_time(&self) -> UnixMs {
+        self.now.min(self.without_jumps)
     }
 
     pub(crate) fn is_settled(&self) -> bool {
-        self.since_leap.is_none_or(|since| since >= SETTLED_AFTER)
+        self.since_jump.is_none_or(|since| since >= SETTLED_AFTER)
     }
 }
 
 impl ClockWatch {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        let offset_ms = offset_ms(clock.now(), clock.awake_and_asleep());
-        ClockWatch { clock, state: Mutex::new(State { offset_ms, leap: None, confirmed: false }) }
+        let offset_ms = offset_ms(clock.now(), clock.boottime());
+        ClockWatch { clock, state: Mutex::new(ClockWatchState { offset_ms, jump: None, confirmed: false }) }
     }
 
     /// Call it often: a jump that is undone between two readings is not detected.
     pub(crate) fn read(&self) -> ClockReading {
         let mut state = self.state.lock();
-        let (now, elapsed) = (self.clock.now(), self.clock.awake_and_asleep());
+        let (now, elapsed) = (self.clock.now(), self.clock.boottime());
         let (before, offset) = (state.offset_ms, offset_ms(now, elapsed));
         state.offset_ms = offset;
-        state.leap = state.leap.filter(|leap| elapsed.saturating_sub(leap.at) < DISTRUSTED_FOR);
+        state.jump = state.jump.filter(|jump| elapsed.saturating_sub(jump.at) < DISTRUSTED_FOR);
         if offset.abs_diff(before) > AHEAD_MS_MAX {
             tracing::error!(
                 seconds = offset.saturating_sub(before) / 1_000,
                 clock = %now,
                 "this node's clock has leapt: it destroys nothing for a day; check the time of all nodes"
             );
-            let offset_before_ms = state.leap.map_or(before, |leap| leap.offset_before_ms);
-            (state.leap, state.confirmed) = (Some(Leap { at: elapsed, offset_before_ms }), false);
+            let offset_before_ms = state.jump.map_or(before, |jump| jump.offset_before_ms);
+            (state.jump, state.confirmed) = (Some(ClockJump { at: elapsed, offset_before_ms }), false);
         }
-        let leapt_ms = state.leap.map_or(0, |leap| offset.saturating_sub(leap.offset_before_ms));
+        let jumped_ms = state.jump.map_or(0, |jump| offset.saturating_sub(jump.offset_before_ms));
         ClockReading {
             now,
-            steady: UnixMs(now.0.saturating_add_signed(leapt_ms.saturating_neg())),
-            since_leap: state.leap.map(|leap| elapsed.saturating_sub(leap.at)),
+            without_jumps: UnixMs(now.0.saturating_add_signed(jumped_ms.saturating_neg())),
+            since_jump: state.jump.map(|jump| elapsed.saturating_sub(jump.at)),
             confirmed: state.confirmed,
         }
     }

@@ -1,11 +1,11 @@
 //! Encrypts, decrypts and re-encrypts single messages. Batches and pipelines use the same requests for their items.
 
+use super::audit_items::KeyNames;
 use super::caller_access::CallerAccess;
-use super::items::Keys;
-use super::workers::Worker;
-use super::{ReadOptions, Reading, RequestContext, Service};
-use crate::key_cache::{self, Decrypted, Encrypted, KeyAccess, ReEncrypted};
-use claviger_core::ciphertext::Context;
+use super::workers::ReservedWorker;
+use super::{ReadOptions, ReadView, RequestContext, Service};
+use crate::key_cache::{self, DecryptOutput, EncryptOutput, KeyAccess, ReEncryptOutput};
+use claviger_core::ciphertext::EncryptionContext;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::KeyName;
 use claviger_core::policy::Operation;
@@ -13,14 +13,14 @@ use claviger_core::policy::action::{Decrypt, Encrypt, ReEncrypt};
 use claviger_core::secret::SecretBytes;
 
 /// How often an answer that became too old is computed again.
-pub(super) const ATTEMPTS_MAX: usize = 8;
+pub(super) const COMPUTE_ATTEMPTS_MAX: usize = 8;
 
 pub struct EncryptRequest {
     pub name: KeyName,
     /// At most 64 KiB.
     pub plaintext: SecretBytes,
     /// Authenticated with the ciphertext.
-    pub context: Context,
+    pub context: EncryptionContext,
     /// How fresh the key's state must be. Ignored in a batch, which has one read view for all items.
     pub read: ReadOptions,
 }
@@ -31,7 +31,7 @@ pub struct DecryptRequest {
     /// The version of an RSA key; 0 for its primary one, and for other keys.
     pub version: u32,
     /// The context that it was encrypted with.
-    pub context: Context,
+    pub context: EncryptionContext,
     /// How fresh the key's state must be. Ignored in a batch, which has one read view for all items.
     pub read: ReadOptions,
 }
@@ -43,96 +43,96 @@ pub struct ReEncryptRequest {
     /// The version of an RSA key; 0 for its primary one, and for other keys.
     pub version: u32,
     /// The context that it was encrypted with.
-    pub context: Context,
+    pub context: EncryptionContext,
     /// The key for the new ciphertext, if it is another one.
     pub destination: Option<KeyName>,
     /// The context for the new ciphertext, if it is another one.
-    pub new_context: Option<Context>,
+    pub new_context: Option<EncryptionContext>,
     /// How fresh the state of the keys must be. Ignored in a batch, which has one read view for all items.
     pub read: ReadOptions,
 }
 
 /// A use of keys that needs no transaction: rights and the keys' state are checked with one read view.
-pub(crate) trait KeyUse: Send + Sync + 'static {
-    type Done: Send + 'static;
+pub(crate) trait KeyOperation: Send + Sync + 'static {
+    type Output: Send + 'static;
     /// The operation that it is authorized and recorded as.
     const OPERATION: Operation;
-    fn keys(&self) -> Keys;
+    fn key_names(&self) -> KeyNames;
     /// Size of the plaintext or ciphertext.
-    fn bytes(&self) -> usize;
+    fn payload_bytes(&self) -> usize;
     /// Size of the contexts.
     fn context_bytes(&self) -> usize;
-    fn read(&self) -> ReadOptions;
+    fn read_options(&self) -> ReadOptions;
     /// Authorizes and computes. The caller must check the read view's age before it sends the result.
-    fn attempt(&self, access: &CallerAccess<'_>) -> Result<Self::Done, Error>;
+    fn execute(&self, access: &CallerAccess<'_>) -> Result<Self::Output, Error>;
 }
 
-impl KeyUse for EncryptRequest {
-    type Done = Encrypted;
+impl KeyOperation for EncryptRequest {
+    type Output = EncryptOutput;
     const OPERATION: Operation = Operation::Encrypt;
-    fn keys(&self) -> Keys {
-        Keys::one(&self.name)
+    fn key_names(&self) -> KeyNames {
+        KeyNames::single(&self.name)
     }
-    fn bytes(&self) -> usize {
+    fn payload_bytes(&self) -> usize {
         self.plaintext.size_bytes()
     }
     fn context_bytes(&self) -> usize {
         self.context.size_bytes()
     }
-    fn read(&self) -> ReadOptions {
+    fn read_options(&self) -> ReadOptions {
         self.read
     }
-    fn attempt(&self, access: &CallerAccess<'_>) -> Result<Encrypted, Error> {
-        let permit = access.permit::<Encrypt>(self.name.clone())?;
+    fn execute(&self, access: &CallerAccess<'_>) -> Result<EncryptOutput, Error> {
+        let permit = access.authorize::<Encrypt>(self.name.clone())?;
         key_cache::encrypt(access.key_access()?, permit, &self.plaintext, &self.context)
     }
 }
 
-impl KeyUse for DecryptRequest {
-    type Done = Decrypted;
+impl KeyOperation for DecryptRequest {
+    type Output = DecryptOutput;
     const OPERATION: Operation = Operation::Decrypt;
-    fn keys(&self) -> Keys {
-        Keys::one(&self.name)
+    fn key_names(&self) -> KeyNames {
+        KeyNames::single(&self.name)
     }
-    fn bytes(&self) -> usize {
+    fn payload_bytes(&self) -> usize {
         self.ciphertext.len()
     }
     fn context_bytes(&self) -> usize {
         self.context.size_bytes()
     }
-    fn read(&self) -> ReadOptions {
+    fn read_options(&self) -> ReadOptions {
         self.read
     }
-    fn attempt(&self, access: &CallerAccess<'_>) -> Result<Decrypted, Error> {
-        let permit = access.permit::<Decrypt>(self.name.clone())?;
+    fn execute(&self, access: &CallerAccess<'_>) -> Result<DecryptOutput, Error> {
+        let permit = access.authorize::<Decrypt>(self.name.clone())?;
         key_cache::decrypt(access.key_access()?, permit, (&self.ciphertext, self.version), &self.context)
     }
 }
 
 impl ReEncryptRequest {
-    fn to(&self) -> &KeyName {
+    fn destination_key(&self) -> &KeyName {
         self.destination.as_ref().unwrap_or(&self.name)
     }
 }
 
-impl KeyUse for ReEncryptRequest {
-    type Done = ReEncrypted;
+impl KeyOperation for ReEncryptRequest {
+    type Output = ReEncryptOutput;
     const OPERATION: Operation = Operation::ReEncrypt;
-    fn keys(&self) -> Keys {
-        Keys::two(&self.name, self.to())
+    fn key_names(&self) -> KeyNames {
+        KeyNames::pair(&self.name, self.destination_key())
     }
-    fn bytes(&self) -> usize {
+    fn payload_bytes(&self) -> usize {
         self.ciphertext.len()
     }
     fn context_bytes(&self) -> usize {
-        self.context.size_bytes() + self.new_context.as_ref().map_or(0, Context::size_bytes)
+        self.context.size_bytes() + self.new_context.as_ref().map_or(0, EncryptionContext::size_bytes)
     }
-    fn read(&self) -> ReadOptions {
+    fn read_options(&self) -> ReadOptions {
         self.read
     }
-    fn attempt(&self, access: &CallerAccess<'_>) -> Result<ReEncrypted, Error> {
-        let from = access.permit::<ReEncrypt>(self.name.clone())?;
-        let to = access.permit::<Encrypt>(self.to().clone())?;
+    fn execute(&self, access: &CallerAccess<'_>) -> Result<ReEncryptOutput, Error> {
+        let from = access.authorize::<ReEncrypt>(self.name.clone())?;
+        let to = access.authorize::<Encrypt>(self.destination_key().clone())?;
         let contexts = (&self.context, self.new_context.as_ref().unwrap_or(&self.context));
         key_cache::re_encrypt(access.key_access()?, from, to, (&self.ciphertext, self.version), contexts)
     }
@@ -140,39 +140,44 @@ impl KeyUse for ReEncryptRequest {
 
 impl Service {
     /// Also returns the revision that the answer reflects.
-    pub async fn encrypt(&self, ctx: &RequestContext, req: EncryptRequest) -> Result<(Encrypted, u64), Error> {
-        ctx.is_about(req.keys());
-        self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
+    pub async fn encrypt(&self, ctx: &RequestContext, req: EncryptRequest) -> Result<(EncryptOutput, u64), Error> {
+        ctx.set_keys(req.key_names());
+        self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
     /// Also returns the revision that the answer reflects.
-    pub async fn decrypt(&self, ctx: &RequestContext, req: DecryptRequest) -> Result<(Decrypted, u64), Error> {
-        ctx.is_about(req.keys());
-        self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
+    pub async fn decrypt(&self, ctx: &RequestContext, req: DecryptRequest) -> Result<(DecryptOutput, u64), Error> {
+        ctx.set_keys(req.key_names());
+        self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
     /// Decrypts a ciphertext and encrypts it with the primary version of the same key or of another one. Needs the rights
     /// to decrypt with the first and to encrypt with the second.
-    pub async fn re_encrypt(&self, ctx: &RequestContext, req: ReEncryptRequest) -> Result<(ReEncrypted, u64), Error> {
-        ctx.is_about(req.keys());
-        self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
+    pub async fn re_encrypt(
+        &self,
+        ctx: &RequestContext,
+        req: ReEncryptRequest,
+    ) -> Result<(ReEncryptOutput, u64), Error> {
+        ctx.set_keys(req.key_names());
+        self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
     /// Takes a read view, and lets `work` authorize and compute; repeats that if the view became too old meanwhile. The
     /// keys must already be set in `ctx`.
-    pub(super) async fn use_keys<T: Send + 'static>(
+    pub(super) async fn run_key_operation<T: Send + 'static>(
         &self,
         ctx: &RequestContext,
         read: ReadOptions,
         mut work: impl Fn(&CallerAccess<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<(T, u64), Error> {
-        for _ in 0..ATTEMPTS_MAX {
-            let (done, reading);
-            ((done, work), reading) = self.compute(ctx, ctx.reading(read).await?, read, work).await?;
-            let done = done?;
-            if self.within(reading.age_limit()) {
-                ctx.rests_on(&reading);
-                return Ok((done, reading.sequence()));
+        for _ in 0..COMPUTE_ATTEMPTS_MAX {
+            let (output, read_view);
+            ((output, work), read_view) =
+                self.run_inline_or_on_worker(ctx, ctx.await_read_view(read).await?, read, work).await?;
+            let output = output?;
+            if self.is_still_fresh(read_view.age_limit()) {
+                ctx.set_read_view(&read_view);
+                return Ok((output, read_view.revision()));
             }
         }
         Err(UnavailableReason::Overloaded.into())
@@ -180,32 +185,32 @@ impl Service {
 
     /// Runs `work` inline, or on a worker if it turns out to be slow. Returns its output, `work` itself, and the read
     /// view that it used.
-    async fn compute<T, W>(
+    async fn run_inline_or_on_worker<T, W>(
         &self,
         ctx: &RequestContext,
-        reading: Reading,
+        read_view: ReadView,
         read: ReadOptions,
         work: W,
-    ) -> Result<((T, W), Reading), Error>
+    ) -> Result<((T, W), ReadView), Error>
     where
         T: Send + 'static,
         W: Fn(&CallerAccess<'_>) -> T + Send + 'static,
     {
-        if let Some(done) = CallerAccess::new(self, ctx.caller()?, &reading).if_fast(&work) {
-            return Ok(((done, work), reading));
+        if let Some(output) = CallerAccess::new(self, ctx.caller()?, &read_view).try_run_inline(&work) {
+            return Ok(((output, work), read_view));
         }
-        let limit = reading.age_limit();
-        drop(reading);
+        let limit = read_view.age_limit();
+        drop(read_view);
         // Boxed, so that the futures of fast calls stay small.
         Box::pin(async move {
-            let worker = Worker::reserve(&ctx.service, ctx.caller()?, (limit, read), ctx.time_left()).await?;
+            let worker = ReservedWorker::reserve(&ctx.service, ctx.caller()?, (limit, read), ctx.time_left()).await?;
             Ok(worker.run(move |_, access| (work(access), work)).await)
         })
         .await
     }
 
     /// Access to the keys with this read view; `Sealed` if the node is sealed.
-    pub(super) fn key_access<'a>(&'a self, reading: &'a Reading) -> Result<KeyAccess<'a>, Error> {
-        Ok(KeyAccess::new(reading.opened()?, &reading.view, reading.taken_at, &*self.env.entropy))
+    pub(super) fn key_access<'a>(&'a self, read_view: &'a ReadView) -> Result<KeyAccess<'a>, Error> {
+        Ok(KeyAccess::new(read_view.opened()?, &read_view.ledger, read_view.taken_at, &*self.env.entropy))
     }
 }

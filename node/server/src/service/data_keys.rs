@@ -1,11 +1,11 @@
 //! Keys for encryption outside of the cluster: data keys, message keys of files, random bytes.
 
+use super::audit_items::KeyNames;
 use super::caller_access::CallerAccess;
-use super::crypto::KeyUse;
-use super::items::Keys;
+use super::crypto::KeyOperation;
 use super::{ReadOptions, RequestContext, Service};
-use crate::key_cache::{self, Encrypted};
-use claviger_core::ciphertext::{Context, StreamMessageKey};
+use crate::key_cache::{self, EncryptOutput};
+use claviger_core::ciphertext::{EncryptionContext, StreamMessageKey};
 use claviger_core::error::Error;
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::KeyName;
@@ -24,74 +24,74 @@ pub const DATA_KEY_BYTES_MIN: usize = 16;
 pub struct DataKeyRequest {
     pub name: KeyName,
     /// Authenticated with the ciphertext.
-    pub context: Context,
+    pub context: EncryptionContext,
     /// From [`DATA_KEY_BYTES_MIN`] to [`RANDOM_BYTES_MAX`].
     pub length_bytes: usize,
     pub without_plaintext: bool,
     pub read: ReadOptions,
 }
 
-pub struct DataKey {
+pub struct GeneratedDataKey {
     /// Absent if the caller did not want it.
     pub plaintext: Option<SecretBytes>,
-    pub sealed: Encrypted,
+    pub encrypted: EncryptOutput,
 }
 
 pub struct MessageKeyRequest {
     pub name: KeyName,
-    pub context: Context,
+    pub context: EncryptionContext,
     /// The header of an existing stream; absent for a new one.
     pub header: Option<Vec<u8>>,
     pub read: ReadOptions,
 }
 
-impl KeyUse for DataKeyRequest {
-    type Done = DataKey;
+impl KeyOperation for DataKeyRequest {
+    type Output = GeneratedDataKey;
     const OPERATION: Operation = Operation::GenerateDataKey;
-    fn keys(&self) -> Keys {
-        Keys::one(&self.name)
+    fn key_names(&self) -> KeyNames {
+        KeyNames::single(&self.name)
     }
-    fn bytes(&self) -> usize {
+    fn payload_bytes(&self) -> usize {
         self.length_bytes
     }
     fn context_bytes(&self) -> usize {
         self.context.size_bytes()
     }
-    fn read(&self) -> ReadOptions {
+    fn read_options(&self) -> ReadOptions {
         self.read
     }
-    fn attempt(&self, access: &CallerAccess<'_>) -> Result<DataKey, Error> {
-        drop(access.permit::<GenerateDataKey>(self.name.clone())?);
-        let permit = access.permit::<Encrypt>(self.name.clone())?;
-        let (plaintext, sealed) =
+    fn execute(&self, access: &CallerAccess<'_>) -> Result<GeneratedDataKey, Error> {
+        drop(access.authorize::<GenerateDataKey>(self.name.clone())?);
+        let permit = access.authorize::<Encrypt>(self.name.clone())?;
+        let (plaintext, encrypted) =
             key_cache::generate_data_key(access.key_access()?, permit, self.length_bytes, &self.context)?;
-        Ok(DataKey { plaintext: (!self.without_plaintext).then_some(plaintext), sealed })
+        Ok(GeneratedDataKey { plaintext: (!self.without_plaintext).then_some(plaintext), encrypted })
     }
 }
 
-impl KeyUse for MessageKeyRequest {
-    type Done = StreamMessageKey;
+impl KeyOperation for MessageKeyRequest {
+    type Output = StreamMessageKey;
     const OPERATION: Operation = Operation::GenerateMessageKey;
-    fn keys(&self) -> Keys {
-        Keys::one(&self.name)
+    fn key_names(&self) -> KeyNames {
+        KeyNames::single(&self.name)
     }
-    fn bytes(&self) -> usize {
+    fn payload_bytes(&self) -> usize {
         self.header.as_ref().map_or(0, Vec::len)
     }
     fn context_bytes(&self) -> usize {
         self.context.size_bytes()
     }
-    fn read(&self) -> ReadOptions {
+    fn read_options(&self) -> ReadOptions {
         self.read
     }
-    fn attempt(&self, access: &CallerAccess<'_>) -> Result<StreamMessageKey, Error> {
+    fn execute(&self, access: &CallerAccess<'_>) -> Result<StreamMessageKey, Error> {
         match &self.header {
             None => {
-                let permit = access.permit::<GenerateMessageKey>(self.name.clone())?;
+                let permit = access.authorize::<GenerateMessageKey>(self.name.clone())?;
                 key_cache::generate_message_key(access.key_access()?, permit, &self.context)
             }
             Some(header) => {
-                let permit = access.permit::<OpenMessageKey>(self.name.clone())?;
+                let permit = access.authorize::<OpenMessageKey>(self.name.clone())?;
                 key_cache::open_message_key(access.key_access()?, permit, header, &self.context)
             }
         }
@@ -100,37 +100,41 @@ impl KeyUse for MessageKeyRequest {
 
 impl Service {
     /// Also returns the revision that the answer reflects.
-    pub async fn generate_data_key(&self, ctx: &RequestContext, req: DataKeyRequest) -> Result<(DataKey, u64), Error> {
-        ctx.is_about(req.keys());
-        self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
+    pub async fn generate_data_key(
+        &self,
+        ctx: &RequestContext,
+        req: DataKeyRequest,
+    ) -> Result<(GeneratedDataKey, u64), Error> {
+        ctx.set_keys(req.key_names());
+        self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
     /// For a new stream or an existing one. Also returns the revision that the answer reflects.
-    pub async fn message_key(
+    pub async fn generate_or_open_message_key(
         &self,
         ctx: &RequestContext,
         req: MessageKeyRequest,
     ) -> Result<(StreamMessageKey, u64), Error> {
-        ctx.is_about(req.keys());
-        self.use_keys(ctx, req.read, move |access| req.attempt(access)).await
+        ctx.set_keys(req.key_names());
+        self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
     /// For a new stream whose key depends on its context. Also returns the revision that the answer reflects.
-    pub async fn file_key(
+    pub async fn generate_file_key(
         &self,
         ctx: &RequestContext,
         req: MessageKeyRequest,
     ) -> Result<(StreamMessageKey, u64), Error> {
-        ctx.is_about(req.keys());
-        self.answered(ctx.operation())?;
+        ctx.set_keys(req.key_names());
+        self.check_seal_state(ctx.operation())?;
         // A new cluster reaches the feature level in a moment. During an upgrade only one call waits for it.
         if !self.has_older_members.load(Ordering::Relaxed)
-            && self.await_level(FeatureLevel::BOUND_STREAMS).await.is_err()
+            && self.await_feature_level(FeatureLevel::BOUND_STREAMS).await.is_err()
         {
             self.has_older_members.store(true, Ordering::Relaxed);
         }
-        self.use_keys(ctx, req.read, move |access| {
-            let permit = access.permit::<GenerateFileKey>(req.name.clone())?;
+        self.run_key_operation(ctx, req.read, move |access| {
+            let permit = access.authorize::<GenerateFileKey>(req.name.clone())?;
             key_cache::generate_file_key(access.key_access()?, permit, &req.context)
         })
         .await
@@ -138,9 +142,9 @@ impl Service {
 
     /// At most [`RANDOM_BYTES_MAX`] bytes.
     pub async fn generate_random_bytes(&self, ctx: &RequestContext, length_bytes: usize) -> Result<SecretBytes, Error> {
-        drop(self.admitted::<GenerateRandomBytes>(ctx).await?);
+        drop(self.authorize_cluster_call::<GenerateRandomBytes>(ctx).await?);
         let mut bytes = vec![0; length_bytes];
         self.env.entropy.fill(&mut bytes);
-        Ok(SecretBytes::take(bytes))
+        Ok(SecretBytes::from_vec(bytes))
     }
 }

@@ -1,34 +1,39 @@
 //! The message for a denied caller. It depends on the call and the caller's own roles, never on whether a key exists.
 
 use super::Service;
-use super::items::Keys;
+use super::audit_items::KeyNames;
 use claviger_core::error::Error;
 use claviger_core::policy::action::GetSealStatus;
-use claviger_core::policy::{Caller, Cluster, Operation, RoleKind, Rule, Who, requirement};
+use claviger_core::policy::{
+    AccessRule, AllowedCallers, Caller, Cluster, Operation, RoleKind, describe_required_right,
+};
 
 impl Service {
     /// Names the caller, what it asked for, and the right or role that this needs.
-    pub(super) fn denial(&self, caller: &Caller, operation: Operation, keys: &Keys) -> String {
-        let (who, view, opened) = (caller.identity(), self.ledger.view(), self.seal.opened().ok());
+    pub(super) fn denial_message(&self, caller: &Caller, operation: Operation, keys: &KeyNames) -> String {
+        let (identity, view, opened) = (caller.identity(), self.ledger.view(), self.seal.unsealed_keys().ok());
         // Every caller gets this permit, unless its certificate is denied.
-        let permit = self.authorizer.authorise::<GetSealStatus>(caller, Cluster, &view, opened.as_deref());
+        let permit = self.authorizer.authorize::<GetSealStatus>(caller, Cluster, &view, opened.as_deref());
         if matches!(permit, Err(Error::Denied)) {
             let key = caller.key_hash();
-            return format!("denied: an administrator has denied the certificate of {who} with the key hash {key}");
+            return format!(
+                "denied: an administrator has denied the certificate of {identity} with the key hash {key}"
+            );
         }
-        let about = match (&keys.resource, &keys.destination) {
+        let key_phrase = match (&keys.resource, &keys.destination) {
             (Some(key), None) => format!(" for {key}"),
             (Some(key), Some(to)) => format!(" from {key} to {to}"),
             (None, _) => String::new(),
         };
-        let is_for_users = Rule::of(operation)
-            .is_some_and(|rule| matches!(rule.who, Who::Users(_) | Who::KeyUsers | Who::ObjectUsers(_)));
+        let is_for_users = AccessRule::for_operation(operation).is_some_and(|rule| {
+            matches!(rule.callers, AllowedCallers::Users(_) | AllowedCallers::KeyUsers | AllowedCallers::ObjectUsers(_))
+        });
         let is_excluded = is_for_users && permit.is_ok_and(|permit| permit.has_role(RoleKind::Administrator));
         let excluded = if is_excluded { ", and an administrator cannot use keys" } else { "" };
         format!(
-            "denied: {who} may not call {}{about}: that needs {}{excluded}",
-            operation.word(),
-            requirement(operation)
+            "denied: {identity} may not call {}{key_phrase}: that needs {}{excluded}",
+            operation.as_str(),
+            describe_required_right(operation)
         )
     }
 }

@@ -1,8 +1,8 @@
 //! Whether this node can answer calls that use keys. gRPC health, Transit, KMIP, the status and a metric all report this one value.
 
-use super::{FRESH_FOR, Service, unavailable_reason};
+use super::{READ_VIEW_AGE_MAX, Service, to_unavailable_reason};
 use claviger_core::error::UnavailableReason;
-use claviger_core::policy::SealView;
+use claviger_core::policy::NodeSealState;
 use std::time::Duration;
 
 /// Pause between two probes while they succeed. With `READ_VIEW_AGE_MAX` for the probe itself, a failure is known after
@@ -16,14 +16,14 @@ impl Service {
     pub fn check_health(&self) -> Result<(), UnavailableReason> {
         match self.seal_view() {
             _ if *self.stopping.borrow() => Err(UnavailableReason::Stopping),
-            SealView::Uninitialized => Err(UnavailableReason::NotInitialized),
-            SealView::Sealed => Err(UnavailableReason::Sealed),
-            SealView::Open if self.audit_log.failed() => Err(UnavailableReason::AuditLogFull),
+            NodeSealState::Uninitialized => Err(UnavailableReason::NotInitialized),
+            NodeSealState::Sealed => Err(UnavailableReason::Sealed),
+            NodeSealState::Open if self.audit_log.is_unwritable() => Err(UnavailableReason::AuditLogFull),
             // The probe has not ended yet: the process has just started, or was paused.
-            SealView::Open if !self.is_confirmed_within(2 * PROBE_EVERY + FRESH_FOR) => {
+            NodeSealState::Open if !self.is_confirmed_within(2 * PROBE_EVERY + READ_VIEW_AGE_MAX) => {
                 Err(self.current_probe_failure().unwrap_or(UnavailableReason::NoQuorum))
             }
-            SealView::Open => self.current_probe_failure().map_or(Ok(()), Err),
+            NodeSealState::Open => self.current_probe_failure().map_or(Ok(()), Err),
         }
     }
 
@@ -32,7 +32,7 @@ impl Service {
     pub(crate) async fn probe_cluster(&self) -> bool {
         let failure = match self.is_confirmed_within(PROBE_EVERY) {
             true => None,
-            false => self.ledger.read_index(FRESH_FOR).await.err().map(unavailable_reason),
+            false => self.ledger.read_index(READ_VIEW_AGE_MAX).await.err().map(to_unavailable_reason),
         };
         let before = std::mem::replace(&mut *self.probe_failure.lock(), failure);
         if self.seal.is_open() {
@@ -46,7 +46,7 @@ impl Service {
     }
 
     /// How long a caller waits for a leader, and for progress in applying the log.
-    pub(super) fn stall_limit(&self) -> Duration {
+    pub(super) fn leader_wait_limit(&self) -> Duration {
         match self.current_probe_failure() {
             Some(_) => self.config.leader_wait.min(WAIT_WHILE_FAILING),
             None => self.config.leader_wait,
@@ -56,15 +56,15 @@ impl Service {
     /// Why the last probe failed, unless a call has succeeded since.
     fn current_probe_failure(&self) -> Option<UnavailableReason> {
         let failure = *self.probe_failure.lock();
-        failure.filter(|_| !self.is_confirmed_within(FRESH_FOR))
+        failure.filter(|_| !self.is_confirmed_within(READ_VIEW_AGE_MAX))
     }
 
     fn is_confirmed_within(&self, limit: Duration) -> bool {
-        self.ledger.confirmed_at().is_some_and(|at| self.age(at) < limit)
+        self.ledger.last_confirmed_round_start().is_some_and(|at| self.elapsed_since(at) < limit)
     }
 }
 
 /// The reason as `docs/errors.md` names it; empty for a healthy node.
-pub(crate) fn reason_word(health: Result<(), UnavailableReason>) -> &'static str {
-    health.err().map_or("", |why| why.kind().word())
+pub(crate) fn not_serving_reason(health: Result<(), UnavailableReason>) -> &'static str {
+    health.err().map_or("", |error| error.kind().as_str())
 }

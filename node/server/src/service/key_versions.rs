@@ -1,6 +1,6 @@
 //! Changes the states of a key's versions.
 
-use super::{KeyAt, ReadOptions, RequestContext, RequestStamp, Service};
+use super::{KeyWithRevision, OptionalIdempotencyKey, ReadOptions, RequestContext, Service};
 use claviger_core::audit::subject;
 use claviger_core::decide::{self, VersionChange};
 use claviger_core::error::Error;
@@ -8,27 +8,43 @@ use claviger_core::name::KeyName;
 use claviger_core::policy::{Action, DestroyKeyVersion, DisableKeyVersion, EnableKeyVersion, RestoreKeyVersion};
 use claviger_core::time::UnixMs;
 
-pub struct VersionRequest {
+pub struct KeyVersionRequest {
     pub name: KeyName,
     /// None for all versions.
     pub version: Option<u32>,
-    pub request: RequestStamp,
+    pub idempotency_key: OptionalIdempotencyKey,
 }
 
 impl Service {
-    pub async fn enable_key_version(&self, ctx: &RequestContext, req: VersionRequest) -> Result<KeyAt, Error> {
+    pub async fn enable_key_version(
+        &self,
+        ctx: &RequestContext,
+        req: KeyVersionRequest,
+    ) -> Result<KeyWithRevision, Error> {
         self.change_versions::<EnableKeyVersion>(ctx, req, VersionChange::Enable).await
     }
 
-    pub async fn disable_key_version(&self, ctx: &RequestContext, req: VersionRequest) -> Result<KeyAt, Error> {
+    pub async fn disable_key_version(
+        &self,
+        ctx: &RequestContext,
+        req: KeyVersionRequest,
+    ) -> Result<KeyWithRevision, Error> {
         self.change_versions::<DisableKeyVersion>(ctx, req, VersionChange::Disable).await
     }
 
-    pub async fn restore_key_version(&self, ctx: &RequestContext, req: VersionRequest) -> Result<KeyAt, Error> {
+    pub async fn restore_key_version(
+        &self,
+        ctx: &RequestContext,
+        req: KeyVersionRequest,
+    ) -> Result<KeyWithRevision, Error> {
         self.change_versions::<RestoreKeyVersion>(ctx, req, VersionChange::Restore).await
     }
 
-    pub async fn destroy_key_version(&self, ctx: &RequestContext, req: VersionRequest) -> Result<KeyAt, Error> {
+    pub async fn destroy_key_version(
+        &self,
+        ctx: &RequestContext,
+        req: KeyVersionRequest,
+    ) -> Result<KeyWithRevision, Error> {
         self.schedule_destruction(ctx, req, VersionChange::Destroy).await
     }
 
@@ -36,37 +52,37 @@ impl Service {
     pub async fn destroy_key_version_including_last(
         &self,
         ctx: &RequestContext,
-        req: VersionRequest,
-    ) -> Result<KeyAt, Error> {
+        req: KeyVersionRequest,
+    ) -> Result<KeyWithRevision, Error> {
         self.schedule_destruction(ctx, req, VersionChange::DestroyIncludingLast).await
     }
 
     async fn schedule_destruction(
         &self,
         ctx: &RequestContext,
-        req: VersionRequest,
+        req: KeyVersionRequest,
         change: fn(UnixMs) -> VersionChange,
-    ) -> Result<KeyAt, Error> {
-        ctx.about(&req.name);
-        drop(self.permit::<DestroyKeyVersion>(
+    ) -> Result<KeyWithRevision, Error> {
+        ctx.set_key(&req.name);
+        drop(self.authorize::<DestroyKeyVersion>(
             ctx.caller()?,
             req.name.clone(),
-            &ctx.reading(ReadOptions::default()).await?,
+            &ctx.await_read_view(ReadOptions::default()).await?,
         )?);
-        let from = self.start_of_wait().await?;
+        let from = self.destruction_wait_start().await?;
         self.change_versions::<DestroyKeyVersion>(ctx, req, change(from)).await
     }
 
     async fn change_versions<A: Action<On = KeyName>>(
         &self,
         ctx: &RequestContext,
-        req: VersionRequest,
+        req: KeyVersionRequest,
         change: VersionChange,
-    ) -> Result<KeyAt, Error> {
-        ctx.about(&req.name);
-        ctx.changes(vec![subject::version(req.version)]);
-        self.change::<A, _>(ctx, req.name, req.request, |txn_ctx, permit, stamp, drbg| {
-            decide::change_versions(txn_ctx, permit, (change, req.version), stamp, drbg)
+    ) -> Result<KeyWithRevision, Error> {
+        ctx.set_key(&req.name);
+        ctx.set_details(vec![subject::for_version(req.version)]);
+        self.commit_change::<A, _>(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide::change_version_states(txn_ctx, permit, (change, req.version), metadata, drbg)
         })
         .await
     }

@@ -1,6 +1,6 @@
 //! Creates, lists, changes and rotates keys.
 
-use super::change::RequestStamp;
+use super::change::OptionalIdempotencyKey;
 use super::{ReadOptions, RequestContext, Service};
 use claviger_core::audit::subject;
 use claviger_core::decide::{
@@ -21,29 +21,29 @@ const PERIOD_MS_MAX: u64 = 36_500 * DAY_MS;
 pub const DERIVED_LABEL: &str = "transit-derived";
 
 /// A key, and the version at which it was written.
-pub type KeyAt = (KeyRecord, Version);
+pub type KeyWithRevision = (KeyRecord, Version);
 
-pub struct CreateRequest {
+pub struct CreateKeyParams {
     pub name: KeyName,
     pub algorithm: Algorithm,
     pub labels: Labels,
     pub options: KeyOptions,
-    pub request: RequestStamp,
+    pub idempotency_key: OptionalIdempotencyKey,
 }
 
-pub struct UpdateRequest {
+pub struct UpdateKeyParams {
     pub name: KeyName,
     pub change: UpdateKeyRequest,
-    pub request: RequestStamp,
+    pub idempotency_key: OptionalIdempotencyKey,
 }
 
 /// A change that needs only the key's name.
 pub struct KeyRequest {
     pub name: KeyName,
-    pub request: RequestStamp,
+    pub idempotency_key: OptionalIdempotencyKey,
 }
 
-pub struct ListRequest {
+pub struct ListKeysParams {
     pub tenant: Segment,
     pub limit: usize,
     /// The end of the previous page.
@@ -53,52 +53,61 @@ pub struct ListRequest {
 
 pub struct KeyPage {
     /// Ordered by the keys' tags.
-    pub keys: Vec<KeyAt>,
+    pub keys: Vec<KeyWithRevision>,
     /// Where the next page begins, if there is one.
     pub next: Option<[u8; 32]>,
     /// The revision that it reflects.
-    pub sequence: u64,
+    pub revision: u64,
 }
 
 impl Service {
-    pub async fn create_key(&self, ctx: &RequestContext, req: CreateRequest) -> Result<KeyAt, Error> {
-        ctx.about(&req.name);
+    pub async fn create_key(&self, ctx: &RequestContext, req: CreateKeyParams) -> Result<KeyWithRevision, Error> {
+        ctx.set_key(&req.name);
         self.check_periods(req.options.rotation_period_ms, req.options.destroy_wait_ms)?;
-        self.generating::<CreateKey>(ctx, req.name, Some(req.algorithm), req.request, |txn_ctx, permit, stamp, drbg| {
-            let req = CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone(), options: req.options };
-            decide::create_key(txn_ctx, permit, req, stamp, drbg)
-        })
+        self.commit_new_key_version::<CreateKey>(
+            ctx,
+            req.name,
+            Some(req.algorithm),
+            req.idempotency_key,
+            |txn_ctx, permit, metadata, drbg| {
+                let req =
+                    CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone(), options: req.options };
+                decide::create_key(txn_ctx, permit, req, metadata, drbg)
+            },
+        )
         .await
     }
 
-    pub async fn update_key(&self, ctx: &RequestContext, req: UpdateRequest) -> Result<KeyAt, Error> {
-        ctx.about(&req.name);
-        ctx.changes(subject::key_settings(&req.change));
+    pub async fn update_key(&self, ctx: &RequestContext, req: UpdateKeyParams) -> Result<KeyWithRevision, Error> {
+        ctx.set_key(&req.name);
+        ctx.set_details(subject::for_key_update(&req.change));
         self.check_periods(req.change.rotation_period_ms, None)?;
-        self.change::<UpdateKey, _>(ctx, req.name, req.request, |txn_ctx, permit, stamp, drbg| {
+        self.commit_change::<UpdateKey, _>(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
             if let Some(labels) = &req.change.labels {
-                check_keeps_derived(txn_ctx, permit.key(), labels)?;
+                check_keeps_derived_label(txn_ctx, permit.key(), labels)?;
             }
-            decide::update_key(txn_ctx, permit, req.change.clone(), stamp, drbg)
+            decide::update_key(txn_ctx, permit, req.change.clone(), metadata, drbg)
         })
         .await
     }
 
-    pub async fn enable_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyAt, Error> {
-        ctx.about(&req.name);
-        self.change::<EnableKey, _>(ctx, req.name, req.request, decide::enable_key).await
+    pub async fn enable_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
+        ctx.set_key(&req.name);
+        self.commit_change::<EnableKey, _>(ctx, req.name, req.idempotency_key, decide::enable_key).await
     }
 
     /// Disables a key on every node.
-    pub async fn disable_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyAt, Error> {
-        ctx.about(&req.name);
-        self.change::<DisableKey, _>(ctx, req.name, req.request, decide::disable_key).await
+    pub async fn disable_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
+        ctx.set_key(&req.name);
+        self.commit_change::<DisableKey, _>(ctx, req.name, req.idempotency_key, decide::disable_key).await
     }
 
     /// Adds a version, which encrypts from now on.
-    pub async fn rotate_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyAt, Error> {
-        ctx.about(&req.name);
-        let (key, version) = self.generating::<RotateKey>(ctx, req.name, None, req.request, decide::rotate_key).await?;
+    pub async fn rotate_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
+        ctx.set_key(&req.name);
+        let (key, version) = self
+            .commit_new_key_version::<RotateKey>(ctx, req.name, None, req.idempotency_key, decide::rotate_key)
+            .await?;
         let versions = key.versions.iter().filter(|version| !version.state.is_destroyed()).count();
         if versions >= VERSIONS_MANY {
             tracing::warn!(
@@ -111,31 +120,38 @@ impl Service {
     }
 
     /// Adds the next version to a signing key, without making it the primary one.
-    pub async fn prepare_key_version(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyAt, Error> {
-        ctx.about(&req.name);
-        self.generating::<PrepareKeyVersion>(ctx, req.name, None, req.request, decide::prepare_key_version).await
+    pub async fn prepare_key_version(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
+        ctx.set_key(&req.name);
+        self.commit_new_key_version::<PrepareKeyVersion>(
+            ctx,
+            req.name,
+            None,
+            req.idempotency_key,
+            decide::prepare_key_version,
+        )
+        .await
     }
 
     /// Commits a change that generates a key version. An RSA key is generated only once the change has passed all other
     /// checks. `algorithm` is set for a new key.
-    async fn generating<A: Action<On = KeyName>>(
+    async fn commit_new_key_version<A: Action<On = KeyName>>(
         &self,
         ctx: &RequestContext,
         name: KeyName,
         algorithm: Option<Algorithm>,
-        request: RequestStamp,
+        idempotency_key: OptionalIdempotencyKey,
         decide: impl Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<KeyRecord>, Error>,
-    ) -> Result<KeyAt, Error> {
-        match self.change(ctx, name.clone(), request.clone(), &decide).await {
-            Err(why) if why == NEEDS_RSA_KEY => {}
-            done => return done,
+    ) -> Result<KeyWithRevision, Error> {
+        match self.commit_change(ctx, name.clone(), idempotency_key.clone(), &decide).await {
+            Err(error) if error == NEEDS_RSA_KEY => {}
+            result => return result,
         }
         let existing =
-            decide::read_key(&self.seal.opened()?.txn_ctx(&self.ledger.view(), self.env.clock.now()), &name)?;
+            decide::read_key(&self.seal.unsealed_keys()?.txn_ctx(&self.ledger.view(), self.env.clock.now()), &name)?;
         let algorithm = algorithm.or(existing.map(|(key, _)| key.algorithm)).ok_or(InvalidRequest::NotFound)?;
         let key = self.workers.generate_rsa(algorithm, ctx.time_left()).await?;
-        self.change(ctx, name, request, |txn_ctx, permit, stamp, drbg| {
-            decide(&TxnContext { rsa_key: Some(&key), ..*txn_ctx }, permit, stamp, drbg)
+        self.commit_change(ctx, name, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide(&TxnContext { rsa_key: Some(&key), ..*txn_ctx }, permit, metadata, drbg)
         })
         .await
     }
@@ -162,62 +178,62 @@ impl Service {
         &self,
         ctx: &RequestContext,
         (name, read): (KeyName, ReadOptions),
-    ) -> Result<(KeyAt, u64, LastUse), Error> {
-        ctx.about(&name);
-        let reading = ctx.reading(read).await?;
-        let permit = self.permit::<GetKey>(ctx.caller()?, name, &reading)?;
-        ctx.rests_on(&reading);
-        let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.env.clock.now());
+    ) -> Result<(KeyWithRevision, u64, LastUse), Error> {
+        ctx.set_key(&name);
+        let read_view = ctx.await_read_view(read).await?;
+        let permit = self.authorize::<GetKey>(ctx.caller()?, name, &read_view)?;
+        ctx.set_read_view(&read_view);
+        let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now());
         let key = decide::read_key(&txn_ctx, permit.key())?;
-        Ok((key.ok_or(InvalidRequest::NotFound)?, reading.sequence(), decide::read_last_use(&txn_ctx, permit.key())?))
+        Ok((key.ok_or(InvalidRequest::NotFound)?, read_view.revision(), decide::read_last_use(&txn_ctx, permit.key())?))
     }
 
     /// True if the key has [`DERIVED_LABEL`]. False if it is absent or hidden from the caller: its use is then refused
     /// anyway. This authorizes nothing, so this node's own records are good enough if they have the key.
     pub async fn is_derived(&self, ctx: &RequestContext, name: &KeyName) -> Result<bool, Error> {
-        let look = || -> Result<bool, Error> {
-            let (opened, view) = (self.seal.opened()?, self.ledger.view());
-            let permit = self.authorizer.authorise::<GetKey>(ctx.caller()?, name.clone(), &view, Some(&*opened))?;
+        let look_up = || -> Result<bool, Error> {
+            let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+            let permit = self.authorizer.authorize::<GetKey>(ctx.caller()?, name.clone(), &view, Some(&*opened))?;
             opened.key_cache.has_label(&opened, &view, permit, (DERIVED_LABEL, "true"))
         };
-        if let Ok(found) = look() {
+        if let Ok(found) = look_up() {
             return Ok(found);
         }
-        ctx.freshness(ReadOptions::default()).await.inspect_err(|_| ctx.about(name))?;
-        match look() {
+        ctx.await_freshness(ReadOptions::default()).await.inspect_err(|_| ctx.set_key(name))?;
+        match look_up() {
             Err(Error::Denied | Error::InvalidRequest(InvalidRequest::NotFound)) => Ok(false),
             found => found,
         }
     }
 
-    pub async fn list_keys(&self, ctx: &RequestContext, req: ListRequest) -> Result<KeyPage, Error> {
+    pub async fn list_keys(&self, ctx: &RequestContext, req: ListKeysParams) -> Result<KeyPage, Error> {
         // A later page needs a current read view: an older one may lack the key that the page token names.
         let allow_stale_ms = if req.after.is_some() { 0 } else { req.read.allow_stale_ms };
-        let (_admitted, reading) = self.long_call(ctx, ReadOptions { allow_stale_ms, ..req.read }).await?;
-        let permit = self.permit::<ListKeys>(ctx.caller()?, req.tenant, &reading)?;
-        ctx.rests_on(&reading);
+        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions { allow_stale_ms, ..req.read }).await?;
+        let permit = self.authorize::<ListKeys>(ctx.caller()?, req.tenant, &read_view)?;
+        ctx.set_read_view(&read_view);
         let list = decide::list_keys(
-            &reading.opened()?.txn_ctx(&reading.view, self.env.clock.now()),
+            &read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
             &permit,
             req.after,
             req.limit,
         )?;
-        Ok(KeyPage { keys: list.keys, next: list.next, sequence: reading.sequence() })
+        Ok(KeyPage { keys: list.keys, next: list.next, revision: read_view.revision() })
     }
 }
 
 /// New labels replace all old ones. Setting an unrelated label must not drop [`DERIVED_LABEL`], which makes the key
 /// require a context.
-fn check_keeps_derived(txn_ctx: &TxnContext<'_>, name: &KeyName, new: &Labels) -> Result<(), Error> {
+fn check_keeps_derived_label(txn_ctx: &TxnContext<'_>, name: &KeyName, new: &Labels) -> Result<(), Error> {
     let derived = |labels: &Labels| {
         labels.iter().find(|(name, _)| name.as_str() == DERIVED_LABEL).map(|(_, value)| value.as_str() == "true")
     };
     if derived(new).is_none()
         && decide::read_key(txn_ctx, name)?.is_some_and(|(key, _)| derived(&key.labels) == Some(true))
     {
-        let why =
+        let reason =
             "must include transit-derived=true, or transit-derived=false to let Transit encrypt without a context";
-        return Err(InvalidRequest::BadField("labels", why).into());
+        return Err(InvalidRequest::BadField("labels", reason).into());
     }
     Ok(())
 }

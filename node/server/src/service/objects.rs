@@ -1,7 +1,7 @@
 //! Managed objects: raw keys and secrets, as KMIP clients store and fetch them. Each call also returns the revision of its answer.
 
-use super::change::Replay;
-use super::{ReadOptions, Reading, RequestContext, RequestStamp, Service};
+use super::change::ReplayableResult;
+use super::{OptionalIdempotencyKey, ReadOptions, ReadView, RequestContext, Service};
 use claviger_core::audit::subject;
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::raw::{self, CipherInput, MacInput, RawCiphertext};
@@ -14,21 +14,21 @@ use claviger_core::policy::{Action, Permit};
 use claviger_core::secret::SecretBytes;
 use claviger_env::{entropy, runtime};
 
-const SEARCH_PAGE: usize = 256;
+const SEARCH_PAGE_OBJECTS: usize = 256;
 /// A search that is not by name reads this many pages at most: about 100,000 objects.
 const SEARCH_PAGES_MAX: usize = 400;
 
-type Answer<T> = Result<(T, u64), Error>;
+type ResultWithRevision<T> = Result<(T, u64), Error>;
 
 pub struct NewObjectRequest {
     pub tenant: Segment,
     pub new: NewObject,
-    pub request: RequestStamp,
+    pub idempotency_key: OptionalIdempotencyKey,
 }
 
-impl Replay for ObjectRecord {
-    fn replay(kept: &[u8]) -> Option<ObjectRecord> {
-        ObjectRecord::from_bytes(kept).ok()
+impl ReplayableResult for ObjectRecord {
+    fn from_stored_bytes(stored: &[u8]) -> Option<ObjectRecord> {
+        ObjectRecord::from_bytes(stored).ok()
     }
 }
 
@@ -36,19 +36,19 @@ impl Service {
     /// Chooses the tenant for a protocol without tenants: the only tenant in which the caller has rights to objects, or
     /// the one among several that `named` selects. A name that belongs to no tenant is ignored, because many clients
     /// must send one. This authorizes nothing, so this node's local records are good enough if they give an answer.
-    pub async fn object_tenant(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
-        self.answered(ctx.operation())?;
+    pub async fn choose_object_tenant(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
+        self.check_seal_state(ctx.operation())?;
         let choose = || {
-            let (view, opened) = (self.ledger.view(), self.seal.opened()?);
-            let own = self.authorizer.standing(ctx.caller()?, &view, Some(&*opened))?.object_tenants();
+            let (view, opened) = (self.ledger.view(), self.seal.unsealed_keys()?);
+            let own = self.authorizer.rights_of(ctx.caller()?, &view, Some(&*opened))?.object_tenants();
             let named = named.and_then(|named| named.parse::<Segment>().ok());
             let exists = |tenant| decide::tenant_exists(&opened.txn_ctx(&view, self.env.clock.now()), tenant);
-            let unmet = |why| Err(InvalidRequest::Unmet(why).into());
+            let unmet = |reason| Err(InvalidRequest::FailedPrecondition(reason).into());
             match (&own[..], &named) {
                 ([], _) => Err(Error::Denied),
                 (_, Some(named)) if own.contains(named) => Ok(named.clone()),
                 (_, Some(named)) if exists(named) => {
-                    ctx.concerns(subject::objects_of(named));
+                    ctx.set_subject(subject::for_tenant_objects(named));
                     unmet(
                         "the user name is that of a tenant in which you have no rights to objects: send the name of your own",
                     )
@@ -59,34 +59,36 @@ impl Service {
         };
         match choose() {
             Ok(tenant) if named.is_none_or(|named| named == tenant.as_str()) => Ok(tenant),
-            _ => ctx.freshness(ReadOptions::default()).await.and_then(|_| choose()),
+            _ => ctx.await_freshness(ReadOptions::default()).await.and_then(|_| choose()),
         }
     }
 
-    pub async fn create_object(&self, ctx: &RequestContext, req: NewObjectRequest) -> Answer<ObjectRecord> {
+    pub async fn create_object(&self, ctx: &RequestContext, req: NewObjectRequest) -> ResultWithRevision<ObjectRecord> {
         let id = self.new_object_id(ctx, &req.tenant);
-        let created = self.change(ctx, req.tenant.clone(), req.request, |txn_ctx, permit, stamp, drbg| {
-            decide::create_object(txn_ctx, permit, id, &req.new, stamp, drbg)
-        });
-        note_new_object(ctx, &req.tenant, created.await)
+        let created =
+            self.commit_change(ctx, req.tenant.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+                decide::create_object(txn_ctx, permit, id, &req.new, metadata, drbg)
+            });
+        set_new_object_as_subject(ctx, &req.tenant, created.await)
     }
 
     pub async fn register_object(
         &self,
         ctx: &RequestContext,
         (req, material): (NewObjectRequest, SecretBytes),
-    ) -> Answer<ObjectRecord> {
+    ) -> ResultWithRevision<ObjectRecord> {
         let id = self.new_object_id(ctx, &req.tenant);
-        let registered = self.change(ctx, req.tenant.clone(), req.request, |txn_ctx, permit, stamp, drbg| {
-            decide::register_object(txn_ctx, permit, id, &req.new, &material, stamp, drbg)
-        });
-        note_new_object(ctx, &req.tenant, registered.await)
+        let registered =
+            self.commit_change(ctx, req.tenant.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+                decide::register_object(txn_ctx, permit, id, &req.new, &material, metadata, drbg)
+            });
+        set_new_object_as_subject(ctx, &req.tenant, registered.await)
     }
 
     /// Draws the ID before the decision, so that the audit record inside the transaction names the object.
     fn new_object_id(&self, ctx: &RequestContext, tenant: &Segment) -> ObjectId {
-        let id = ObjectId(entropy::drbg(&*self.env.entropy).fresh().spend());
-        ctx.concerns(ObjectPath { tenant: tenant.clone(), id }.to_string());
+        let id = ObjectId(entropy::new_drbg(&*self.env.entropy).fresh().into_bytes());
+        ctx.set_subject(ObjectPath { tenant: tenant.clone(), id }.to_string());
         id
     }
 
@@ -94,12 +96,12 @@ impl Service {
     pub async fn update_object(
         &self,
         ctx: &RequestContext,
-        (path, request): (ObjectPath, RequestStamp),
+        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
         edit: impl Fn(&mut ObjectMetadata) -> Result<(), InvalidRequest>,
-    ) -> Answer<ObjectRecord> {
-        ctx.concerns(path.to_string());
-        self.change(ctx, path, request, |txn_ctx, permit, stamp, drbg| {
-            decide::update_object(txn_ctx, permit, &edit, stamp, drbg)
+    ) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_subject(path.to_string());
+        self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide::update_object(txn_ctx, permit, &edit, metadata, drbg)
         })
         .await
     }
@@ -107,20 +109,20 @@ impl Service {
     pub async fn activate_object(
         &self,
         ctx: &RequestContext,
-        (path, request): (ObjectPath, RequestStamp),
-    ) -> Answer<ObjectRecord> {
-        ctx.concerns(path.to_string());
-        self.change(ctx, path, request, decide::activate_object).await
+        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
+    ) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_subject(path.to_string());
+        self.commit_change(ctx, path, idempotency_key, decide::activate_object).await
     }
 
     pub async fn revoke_object(
         &self,
         ctx: &RequestContext,
-        (path, compromised, request): (ObjectPath, bool, RequestStamp),
-    ) -> Answer<ObjectRecord> {
-        ctx.concerns(path.to_string());
-        self.change(ctx, path, request, |txn_ctx, permit, stamp, drbg| {
-            decide::revoke_object(txn_ctx, permit, compromised, stamp, drbg)
+        (path, compromised, idempotency_key): (ObjectPath, bool, OptionalIdempotencyKey),
+    ) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_subject(path.to_string());
+        self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide::revoke_object(txn_ctx, permit, compromised, metadata, drbg)
         })
         .await
     }
@@ -128,14 +130,14 @@ impl Service {
     pub async fn destroy_object(
         &self,
         ctx: &RequestContext,
-        (path, request): (ObjectPath, RequestStamp),
-    ) -> Answer<ObjectRecord> {
-        ctx.concerns(path.to_string());
-        self.change(ctx, path, request, |txn_ctx, permit, stamp, drbg| {
+        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
+    ) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_subject(path.to_string());
+        self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
             // Takes the latest of these times, so that a slow clock cannot shorten the wait. The voters are not asked:
             // that takes a second if one is silent.
-            let from = txn_ctx.now.max(txn_ctx.clock).max(self.clock_watch.read().steady);
-            decide::destroy_object(txn_ctx, permit, from, stamp, drbg)
+            let from = txn_ctx.now.max(txn_ctx.clock).max(self.clock_watch.read().without_jumps);
+            decide::destroy_object(txn_ctx, permit, from, metadata, drbg)
         })
         .await
     }
@@ -143,29 +145,29 @@ impl Service {
     pub async fn restore_object(
         &self,
         ctx: &RequestContext,
-        (path, request): (ObjectPath, RequestStamp),
-    ) -> Answer<ObjectRecord> {
-        ctx.concerns(path.to_string());
-        self.change(ctx, path, request, decide::restore_object).await
+        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
+    ) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_subject(path.to_string());
+        self.commit_change(ctx, path, idempotency_key, decide::restore_object).await
     }
 
     pub async fn list_restorable_objects(
         &self,
         ctx: &RequestContext,
         (tenant, after): (Segment, Option<[u8; 32]>),
-    ) -> Answer<RestorableObjectList> {
-        ctx.concerns(subject::objects_of(&tenant));
-        let (_admitted, reading) = self.long_call(ctx, ReadOptions::default()).await?;
-        self.read_objects(ctx, &reading, tenant, |txn_ctx, permit| {
+    ) -> ResultWithRevision<RestorableObjectList> {
+        ctx.set_subject(subject::for_tenant_objects(&tenant));
+        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        self.authorize_and_read(ctx, &read_view, tenant, |txn_ctx, permit| {
             Ok(decide::list_restorable_objects(txn_ctx, permit, after))
         })
     }
 
-    pub async fn get_object(&self, ctx: &RequestContext, path: ObjectPath) -> Answer<ObjectRecord> {
-        ctx.concerns(path.to_string());
-        let reading = ctx.reading(ReadOptions::default()).await?;
-        self.read_objects::<GetObject, _>(ctx, &reading, path, |txn_ctx, permit| {
-            Ok(decide::read_object(txn_ctx, permit.on())?.ok_or(InvalidRequest::NotFound)?)
+    pub async fn get_object(&self, ctx: &RequestContext, path: ObjectPath) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_subject(path.to_string());
+        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+        self.authorize_and_read::<GetObject, _>(ctx, &read_view, path, |txn_ctx, permit| {
+            Ok(decide::read_object(txn_ctx, permit.scope())?.ok_or(InvalidRequest::NotFound)?)
         })
     }
 
@@ -173,10 +175,12 @@ impl Service {
         &self,
         ctx: &RequestContext,
         (tenant, query): (Segment, ObjectQuery),
-    ) -> Answer<ObjectList> {
-        ctx.concerns(subject::objects_of(&tenant));
-        let (_admitted, reading) = self.long_call(ctx, ReadOptions::default()).await?;
-        self.read_objects(ctx, &reading, tenant, |txn_ctx, permit| decide::list_objects(txn_ctx, permit, &query))
+    ) -> ResultWithRevision<ObjectList> {
+        ctx.set_subject(subject::for_tenant_objects(&tenant));
+        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        self.authorize_and_read(ctx, &read_view, tenant, |txn_ctx, permit| {
+            decide::list_objects(txn_ctx, permit, &query)
+        })
     }
 
     /// The objects that match, newest first. Without a name, this reads all objects of the tenant.
@@ -188,7 +192,7 @@ impl Service {
         matches: impl Fn(&ObjectRecord) -> bool,
     ) -> Result<Vec<ObjectId>, Error> {
         let (mut found, mut query) =
-            (Vec::new(), name.map_or(ObjectQuery::Page(SEARCH_PAGE, None), ObjectQuery::Named));
+            (Vec::new(), name.map_or(ObjectQuery::Page(SEARCH_PAGE_OBJECTS, None), ObjectQuery::ByName));
         for _ in 0..SEARCH_PAGES_MAX {
             let (page, _) = self.list_objects(ctx, (tenant.clone(), query)).await?;
             found.extend(
@@ -198,13 +202,17 @@ impl Service {
                 found.sort_unstable();
                 return Ok(found.into_iter().rev().map(|(_, id)| id).collect());
             }
-            query = ObjectQuery::Page(SEARCH_PAGE, page.next);
+            query = ObjectQuery::Page(SEARCH_PAGE_OBJECTS, page.next);
             runtime::yield_now().await;
         }
         Err(InvalidRequest::TooMany("objects in this tenant to search them all: search by name").into())
     }
 
-    pub async fn export_object(&self, ctx: &RequestContext, path: ObjectPath) -> Answer<(ObjectRecord, SecretBytes)> {
+    pub async fn export_object(
+        &self,
+        ctx: &RequestContext,
+        path: ObjectPath,
+    ) -> ResultWithRevision<(ObjectRecord, SecretBytes)> {
         self.open_object::<ExportObject>(ctx, path).await.inspect(|_| _ = self.metrics.objects_exported.inc())
     }
 
@@ -212,21 +220,25 @@ impl Service {
         &self,
         ctx: &RequestContext,
         (path, input): (ObjectPath, CipherInput),
-    ) -> Answer<RawCiphertext> {
+    ) -> ResultWithRevision<RawCiphertext> {
         let ((object, key), revision) = self.open_object::<EncryptRaw>(ctx, path).await?;
-        Ok((raw::encrypt(&object, &key, &input, entropy::drbg(&*self.env.entropy).fresh())?, revision))
+        Ok((raw::encrypt(&object, &key, &input, entropy::new_drbg(&*self.env.entropy).fresh())?, revision))
     }
 
     pub async fn decrypt_raw(
         &self,
         ctx: &RequestContext,
         (path, input): (ObjectPath, CipherInput),
-    ) -> Answer<SecretBytes> {
+    ) -> ResultWithRevision<SecretBytes> {
         let ((object, key), revision) = self.open_object::<DecryptRaw>(ctx, path).await?;
         Ok((raw::decrypt(&object, &key, &input)?, revision))
     }
 
-    pub async fn mac_raw(&self, ctx: &RequestContext, (path, input): (ObjectPath, MacInput)) -> Answer<Vec<u8>> {
+    pub async fn mac_raw(
+        &self,
+        ctx: &RequestContext,
+        (path, input): (ObjectPath, MacInput),
+    ) -> ResultWithRevision<Vec<u8>> {
         let ((object, key), revision) = self.open_object::<MacRaw>(ctx, path).await?;
         Ok((raw::mac(&object, &key, &input)?, revision))
     }
@@ -235,31 +247,35 @@ impl Service {
         &self,
         ctx: &RequestContext,
         path: ObjectPath,
-    ) -> Answer<(ObjectRecord, SecretBytes)> {
-        ctx.concerns(path.to_string());
-        let reading = ctx.reading(ReadOptions::default()).await?;
-        self.read_objects(ctx, &reading, path, decide::open_object::<A>)
+    ) -> ResultWithRevision<(ObjectRecord, SecretBytes)> {
+        ctx.set_subject(path.to_string());
+        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+        self.authorize_and_read(ctx, &read_view, path, decide::open_object::<A>)
     }
 
-    fn read_objects<A: Action, T>(
+    fn authorize_and_read<A: Action, T>(
         &self,
         ctx: &RequestContext,
-        reading: &Reading,
+        read_view: &ReadView,
         on: A::On,
         read: impl FnOnce(&TxnContext<'_>, Permit<A>) -> Result<T, Error>,
-    ) -> Answer<T> {
-        let permit = self.permit(ctx.caller()?, on, reading)?;
-        ctx.rests_on(reading);
-        Ok((read(&reading.opened()?.txn_ctx(&reading.view, self.env.clock.now()), permit)?, reading.sequence()))
+    ) -> ResultWithRevision<T> {
+        let permit = self.authorize(ctx.caller()?, on, read_view)?;
+        ctx.set_read_view(read_view);
+        Ok((read(&read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()), permit)?, read_view.revision()))
     }
 }
 
 /// Corrects the subject of the audit record: a refused request created no object, and a repeated request created it
 /// earlier, with another ID.
-fn note_new_object(ctx: &RequestContext, tenant: &Segment, answer: Answer<ObjectRecord>) -> Answer<ObjectRecord> {
+fn set_new_object_as_subject(
+    ctx: &RequestContext,
+    tenant: &Segment,
+    answer: ResultWithRevision<ObjectRecord>,
+) -> ResultWithRevision<ObjectRecord> {
     match &answer {
-        Ok((object, _)) => ctx.concerns(object.path.to_string()),
-        Err(Error::Denied | Error::InvalidRequest(_)) => ctx.concerns(subject::objects_of(tenant)),
+        Ok((object, _)) => ctx.set_subject(object.path.to_string()),
+        Err(Error::Denied | Error::InvalidRequest(_)) => ctx.set_subject(subject::for_tenant_objects(tenant)),
         Err(_) => {}
     }
     answer

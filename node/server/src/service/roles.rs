@@ -1,9 +1,9 @@
 //! Sets, deletes and lists roles, and denies certificates.
 
-use super::change::RequestStamp;
+use super::change::OptionalIdempotencyKey;
 use super::{ReadOptions, RequestContext, Service};
 use claviger_core::audit::subject;
-use claviger_core::decide::{self, Decision, Role, RoleCursor};
+use claviger_core::decide::{self, CallerRoles, Decision, RoleCursor};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{Identity, KeyHash};
 use claviger_core::policy::action::{
@@ -13,48 +13,48 @@ use claviger_core::policy::{Cluster, DeniedRecord};
 use claviger_core::record::Version;
 
 /// The roles of an identity, and the version at which they were written.
-pub type RoleAt = (Role, Version);
+pub type RoleWithRevision = (CallerRoles, Version);
 
 pub struct SetRoleRequest {
     /// Replaces all rights of the identity.
-    pub role: Role,
+    pub role: CallerRoles,
     /// Refuses the change unless the identity's rights are at this version, if given; 0 if it must have none.
     pub expected: Option<Version>,
-    pub request: RequestStamp,
+    pub idempotency_key: OptionalIdempotencyKey,
 }
 
 pub struct DeleteRoleRequest {
     pub identity: Identity,
     /// As in [`SetRoleRequest`].
     pub expected: Option<Version>,
-    pub request: RequestStamp,
+    pub idempotency_key: OptionalIdempotencyKey,
 }
 
 /// Refuses the change if the rights have changed since the caller read them.
-fn check_version(expected: Option<Version>, before: Option<&RoleAt>) -> Result<(), InvalidRequest> {
+fn check_expected_version(expected: Option<Version>, before: Option<&RoleWithRevision>) -> Result<(), InvalidRequest> {
     let version = before.map_or(0, |(_, version)| *version);
     if expected.is_some_and(|expected| expected != version) { Err(InvalidRequest::Stale) } else { Ok(()) }
 }
 
 pub struct RolePage {
-    pub roles: Vec<RoleAt>,
+    pub roles: Vec<RoleWithRevision>,
     /// Where the next page begins, if there is one.
     pub next: Option<RoleCursor>,
     /// The revision that it reflects.
-    pub sequence: u64,
+    pub revision: u64,
 }
 
 impl Service {
     /// Replaces the roles and keys of an identity.
-    pub async fn set_role(&self, ctx: &RequestContext, req: SetRoleRequest) -> Result<RoleAt, Error> {
-        let SetRoleRequest { role, expected, request } = req;
-        ctx.concerns(role.identity.to_string());
+    pub async fn set_role(&self, ctx: &RequestContext, req: SetRoleRequest) -> Result<RoleWithRevision, Error> {
+        let SetRoleRequest { role, expected, idempotency_key } = req;
+        ctx.set_subject(role.identity.to_string());
         let (_, version) = self
-            .change::<SetRole, ()>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
+            .commit_change::<SetRole, ()>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
                 let before = decide::read_role(txn_ctx, &role.identity)?;
-                check_version(expected, before.as_ref())?;
-                ctx.changes(subject::changed_rights(before.as_ref().map(|(role, _)| role), Some(&role)));
-                let Decision { txn, .. } = decide::set_role(txn_ctx, permit, role.clone(), stamp, drbg)?;
+                check_expected_version(expected, before.as_ref())?;
+                ctx.set_details(subject::changed_rights(before.as_ref().map(|(role, _)| role), Some(&role)));
+                let Decision { txn, .. } = decide::set_role(txn_ctx, permit, role.clone(), metadata, drbg)?;
                 Ok(Decision { txn, outcome: () })
             })
             .await?;
@@ -63,14 +63,14 @@ impl Service {
 
     /// Removes all rights of an identity.
     pub async fn delete_role(&self, ctx: &RequestContext, req: DeleteRoleRequest) -> Result<u64, Error> {
-        let DeleteRoleRequest { identity: who, expected, request } = req;
-        ctx.concerns(who.to_string());
+        let DeleteRoleRequest { identity, expected, idempotency_key } = req;
+        ctx.set_subject(identity.to_string());
         let (_, version) = self
-            .change::<DeleteRole, _>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-                let before = decide::read_role(txn_ctx, &who)?;
-                check_version(expected, before.as_ref())?;
-                ctx.changes(subject::changed_rights(before.as_ref().map(|(role, _)| role), None));
-                decide::delete_role(txn_ctx, permit, &who, stamp, drbg)
+            .commit_change::<DeleteRole, _>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+                let before = decide::read_role(txn_ctx, &identity)?;
+                check_expected_version(expected, before.as_ref())?;
+                ctx.set_details(subject::changed_rights(before.as_ref().map(|(role, _)| role), None));
+                decide::delete_role(txn_ctx, permit, &identity, metadata, drbg)
             })
             .await?;
         Ok(version)
@@ -80,12 +80,12 @@ impl Service {
     pub async fn deny_certificate(
         &self,
         ctx: &RequestContext,
-        (key, request): (KeyHash, RequestStamp),
+        (key, idempotency_key): (KeyHash, OptionalIdempotencyKey),
     ) -> Result<u64, Error> {
-        ctx.concerns(subject::certificate(&key));
+        ctx.set_subject(subject::for_certificate(&key));
         let (_, version) = self
-            .change::<DenyCertificate, _>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-                decide::deny_certificate(txn_ctx, permit, key, stamp, drbg)
+            .commit_change::<DenyCertificate, _>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+                decide::deny_certificate(txn_ctx, permit, key, metadata, drbg)
             })
             .await?;
         Ok(version)
@@ -95,24 +95,24 @@ impl Service {
     pub async fn allow_certificate(
         &self,
         ctx: &RequestContext,
-        (key, request): (KeyHash, RequestStamp),
+        (key, idempotency_key): (KeyHash, OptionalIdempotencyKey),
     ) -> Result<u64, Error> {
-        ctx.concerns(subject::certificate(&key));
+        ctx.set_subject(subject::for_certificate(&key));
         let (_, version) = self
-            .change::<AllowCertificate, _>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-                decide::allow_certificate(txn_ctx, permit, key, stamp, drbg)
+            .commit_change::<AllowCertificate, _>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+                decide::allow_certificate(txn_ctx, permit, key, metadata, drbg)
             })
             .await?;
         Ok(version)
     }
 
     /// Also returns the revision that the answer reflects.
-    pub async fn get_role(&self, ctx: &RequestContext, who: Identity) -> Result<(RoleAt, u64), Error> {
-        ctx.concerns(who.to_string());
-        let reading = self.admitted::<GetRole>(ctx).await?;
-        ctx.rests_on(&reading);
-        let role = decide::read_role(&reading.opened()?.txn_ctx(&reading.view, self.env.clock.now()), &who)?;
-        Ok((role.ok_or(InvalidRequest::NotFound)?, reading.sequence()))
+    pub async fn get_role(&self, ctx: &RequestContext, identity: Identity) -> Result<(RoleWithRevision, u64), Error> {
+        ctx.set_subject(identity.to_string());
+        let read_view = self.authorize_cluster_call::<GetRole>(ctx).await?;
+        ctx.set_read_view(&read_view);
+        let role = decide::read_role(&read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()), &identity)?;
+        Ok((role.ok_or(InvalidRequest::NotFound)?, read_view.revision()))
     }
 
     pub async fn list_roles(
@@ -120,11 +120,12 @@ impl Service {
         ctx: &RequestContext,
         (limit, after): (usize, Option<RoleCursor>),
     ) -> Result<RolePage, Error> {
-        let (_admitted, reading) = self.long_call(ctx, ReadOptions::default()).await?;
-        drop(self.permit::<ListRoles>(ctx.caller()?, Cluster, &reading)?);
-        ctx.rests_on(&reading);
-        let list = decide::list_roles(&reading.opened()?.txn_ctx(&reading.view, self.env.clock.now()), after, limit)?;
-        Ok(RolePage { roles: list.roles, next: list.next, sequence: reading.sequence() })
+        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        drop(self.authorize::<ListRoles>(ctx.caller()?, Cluster, &read_view)?);
+        ctx.set_read_view(&read_view);
+        let list =
+            decide::list_roles(&read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()), after, limit)?;
+        Ok(RolePage { roles: list.roles, next: list.next, revision: read_view.revision() })
     }
 
     pub async fn list_denied_certificates(
@@ -132,9 +133,9 @@ impl Service {
         ctx: &RequestContext,
         (): (),
     ) -> Result<(Vec<DeniedRecord>, u64), Error> {
-        let (_admitted, reading) = self.long_call(ctx, ReadOptions::default()).await?;
-        drop(self.permit::<ListDeniedCertificates>(ctx.caller()?, Cluster, &reading)?);
-        ctx.rests_on(&reading);
-        Ok((decide::list_denied(&reading.view)?, reading.sequence()))
+        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        drop(self.authorize::<ListDeniedCertificates>(ctx.caller()?, Cluster, &read_view)?);
+        ctx.set_read_view(&read_view);
+        Ok((decide::list_denied(&read_view.ledger)?, read_view.revision()))
     }
 }

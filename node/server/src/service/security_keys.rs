@@ -1,6 +1,6 @@
 //! Lists and changes the security keys of administrators. `commit_change` decides which calls need one.
 
-use super::{RequestContext, RequestStamp, Service};
+use super::{OptionalIdempotencyKey, RequestContext, Service};
 use claviger_core::decide;
 use claviger_core::error::Error;
 use claviger_core::name::Identity;
@@ -13,55 +13,75 @@ use claviger_core::security_key::{SecurityKeys, SshPublicKey};
 impl Service {
     /// Also returns the revision that the answer reflects.
     pub async fn list_security_keys(&self, ctx: &RequestContext) -> Result<(SecurityKeys, u64), Error> {
-        let reading = self.admitted::<ListSecurityKeys>(ctx).await?;
-        ctx.rests_on(&reading);
-        Ok((decide::security_keys(&reading.view)?, reading.sequence()))
+        let read_view = self.authorize_cluster_call::<ListSecurityKeys>(ctx).await?;
+        ctx.set_read_view(&read_view);
+        Ok((decide::read_security_keys(&read_view.ledger)?, read_view.revision()))
     }
 
     pub async fn add_security_key(
         &self,
         ctx: &RequestContext,
-        (holder, public, request): (Identity, SshPublicKey, RequestStamp),
+        (holder, public, idempotency_key): (Identity, SshPublicKey, OptionalIdempotencyKey),
     ) -> Result<Version, Error> {
-        ctx.concerns(holder.to_string());
-        let done = self.change::<AddSecurityKey, ()>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-            decide::add_security_key(txn_ctx, permit, (&holder, &public), stamp, drbg)
-        });
-        done.await.map(|((), version)| version)
+        ctx.set_subject(holder.to_string());
+        let change = self.commit_change::<AddSecurityKey, ()>(
+            ctx,
+            Cluster,
+            idempotency_key,
+            |txn_ctx, permit, metadata, drbg| {
+                decide::add_security_key(txn_ctx, permit, (&holder, &public), metadata, drbg)
+            },
+        );
+        change.await.map(|((), version)| version)
     }
 
     pub async fn remove_security_key(
         &self,
         ctx: &RequestContext,
-        (holder, fingerprint, request): (Identity, String, RequestStamp),
+        (holder, fingerprint, idempotency_key): (Identity, String, OptionalIdempotencyKey),
     ) -> Result<Version, Error> {
-        ctx.concerns(holder.to_string());
-        let done = self.change::<RemoveSecurityKey, ()>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-            decide::remove_security_key(txn_ctx, permit, (&holder, &fingerprint), stamp, drbg)
-        });
-        done.await.map(|((), version)| version)
+        ctx.set_subject(holder.to_string());
+        let change = self.commit_change::<RemoveSecurityKey, ()>(
+            ctx,
+            Cluster,
+            idempotency_key,
+            |txn_ctx, permit, metadata, drbg| {
+                decide::remove_security_key(txn_ctx, permit, (&holder, &fingerprint), metadata, drbg)
+            },
+        );
+        change.await.map(|((), version)| version)
     }
 
     pub async fn replace_security_keys(
         &self,
         ctx: &RequestContext,
-        (holder, public, request): (Identity, SshPublicKey, RequestStamp),
+        (holder, public, idempotency_key): (Identity, SshPublicKey, OptionalIdempotencyKey),
     ) -> Result<Version, Error> {
-        ctx.concerns(holder.to_string());
-        let done = self.change::<ReplaceSecurityKeys, ()>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-            decide::replace_security_keys(txn_ctx, permit, (&holder, &public), stamp, drbg)
-        });
-        done.await.map(|((), version)| version)
+        ctx.set_subject(holder.to_string());
+        let change = self.commit_change::<ReplaceSecurityKeys, ()>(
+            ctx,
+            Cluster,
+            idempotency_key,
+            |txn_ctx, permit, metadata, drbg| {
+                decide::replace_security_keys(txn_ctx, permit, (&holder, &public), metadata, drbg)
+            },
+        );
+        change.await.map(|((), version)| version)
     }
 
     pub async fn set_security_key_policy(
         &self,
         ctx: &RequestContext,
-        (required, request): (bool, RequestStamp),
+        (required, idempotency_key): (bool, OptionalIdempotencyKey),
     ) -> Result<Version, Error> {
-        let done = self.change::<SetSecurityKeyPolicy, ()>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-            decide::set_security_key_policy(txn_ctx, permit, required, stamp, drbg)
-        });
-        done.await.map(|((), version)| version)
+        let change = self.commit_change::<SetSecurityKeyPolicy, ()>(
+            ctx,
+            Cluster,
+            idempotency_key,
+            |txn_ctx, permit, metadata, drbg| {
+                decide::set_security_key_policy(txn_ctx, permit, required, metadata, drbg)
+            },
+        );
+        change.await.map(|((), version)| version)
     }
 }

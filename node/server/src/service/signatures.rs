@@ -1,7 +1,7 @@
 //! Signatures, MACs, key agreement and public keys. Each call also returns the revision that its answer reflects.
 
 use super::{ReadOptions, RequestContext, Service};
-use crate::key_cache::{self, Decrypted, PublicKey, PublicKeySet, SignatureFormat, Signed};
+use crate::key_cache::{self, DecryptOutput, PublicKey, PublicKeySet, SignatureEncoding, VersionedSignature};
 use claviger_core::crypto::private::SignInput;
 use claviger_core::error::Error;
 use claviger_core::name::KeyName;
@@ -16,7 +16,7 @@ pub struct SignVersionRequest {
     pub sign: SignRequest,
     /// 0 for the primary one.
     pub version: u32,
-    pub format: SignatureFormat,
+    pub format: SignatureEncoding,
 }
 
 pub struct KeyVersionRef {
@@ -32,19 +32,23 @@ pub struct DecapsulateRequest {
 }
 
 impl Service {
-    pub async fn sign(&self, ctx: &RequestContext, req: SignRequest) -> Result<(Signed, u64), Error> {
-        ctx.about(&req.name);
-        self.use_keys(ctx, req.read, move |access| {
-            let permit = access.permit(req.name.clone())?;
+    pub async fn sign(&self, ctx: &RequestContext, req: SignRequest) -> Result<(VersionedSignature, u64), Error> {
+        ctx.set_key(&req.name);
+        self.run_key_operation(ctx, req.read, move |access| {
+            let permit = access.authorize(req.name.clone())?;
             key_cache::sign(access.key_access()?, permit, &req.input)
         })
         .await
     }
 
-    pub async fn sign_version(&self, ctx: &RequestContext, req: SignVersionRequest) -> Result<(Signed, u64), Error> {
-        ctx.about(&req.sign.name);
-        self.use_keys(ctx, req.sign.read, move |access| {
-            let permit = access.permit(req.sign.name.clone())?;
+    pub async fn sign_version(
+        &self,
+        ctx: &RequestContext,
+        req: SignVersionRequest,
+    ) -> Result<(VersionedSignature, u64), Error> {
+        ctx.set_key(&req.sign.name);
+        self.run_key_operation(ctx, req.sign.read, move |access| {
+            let permit = access.authorize(req.sign.name.clone())?;
             key_cache::sign_version(access.key_access()?, permit, &req.sign.input, req.version, req.format)
         })
         .await
@@ -53,29 +57,33 @@ impl Service {
     pub async fn verify(
         &self,
         ctx: &RequestContext,
-        (req, signed): (SignRequest, Signed),
+        (req, signed): (SignRequest, VersionedSignature),
     ) -> Result<(u32, u64), Error> {
-        ctx.about(&req.name);
-        self.use_keys(ctx, req.read, move |access| {
-            let permit = access.permit(req.name.clone())?;
+        ctx.set_key(&req.name);
+        self.run_key_operation(ctx, req.read, move |access| {
+            let permit = access.authorize(req.name.clone())?;
             key_cache::verify(access.key_access()?, permit, &req.input, &signed)
         })
         .await
     }
 
-    pub async fn decapsulate(&self, ctx: &RequestContext, req: DecapsulateRequest) -> Result<(Decrypted, u64), Error> {
-        ctx.about(&req.key.name);
-        self.use_keys(ctx, req.key.read, move |access| {
-            let permit = access.permit(req.key.name.clone())?;
+    pub async fn decapsulate(
+        &self,
+        ctx: &RequestContext,
+        req: DecapsulateRequest,
+    ) -> Result<(DecryptOutput, u64), Error> {
+        ctx.set_key(&req.key.name);
+        self.run_key_operation(ctx, req.key.read, move |access| {
+            let permit = access.authorize(req.key.name.clone())?;
             key_cache::decapsulate(access.key_access()?, permit, &req.ciphertext, req.key.version)
         })
         .await
     }
 
     pub async fn get_public_key(&self, ctx: &RequestContext, req: KeyVersionRef) -> Result<(PublicKey, u64), Error> {
-        ctx.about(&req.name);
-        self.use_keys(ctx, req.read, move |access| {
-            let permit = access.permit(req.name.clone())?;
+        ctx.set_key(&req.name);
+        self.run_key_operation(ctx, req.read, move |access| {
+            let permit = access.authorize(req.name.clone())?;
             key_cache::public_key(access.key_access()?, permit, req.version)
         })
         .await
@@ -86,9 +94,9 @@ impl Service {
         ctx: &RequestContext,
         (name, read): (KeyName, ReadOptions),
     ) -> Result<(PublicKeySet, u64), Error> {
-        ctx.about(&name);
-        self.use_keys(ctx, read, move |access| {
-            let permit = access.permit(name.clone())?;
+        ctx.set_key(&name);
+        self.run_key_operation(ctx, read, move |access| {
+            let permit = access.authorize(name.clone())?;
             key_cache::public_key_set(access.key_access()?, permit)
         })
         .await

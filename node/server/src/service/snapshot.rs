@@ -13,68 +13,75 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Most snapshots that are exported at the same time: each keeps old versions of the records on the disk.
-const SAVES_MAX: usize = 2;
+const CONCURRENT_EXPORTS_MAX: usize = 2;
 
 /// Longest time for one file, in seconds. Otherwise a caller that stops reading would keep old versions forever.
-const SAVE_S_MAX: u64 = 3_600;
+const EXPORT_SECONDS_MAX: u64 = 3_600;
 
-type Pinned = Mutex<Option<(SnapshotExport, Arc<()>)>>;
+type PinnedExport = Mutex<Option<(SnapshotExport, Arc<()>)>>;
 
 /// A file that is being sent.
 pub struct SnapshotFile {
     service: Arc<Service>,
     /// Counts towards [`CONCURRENT_EXPORTS_MAX`]. None once the time limit has passed, or the node stops.
-    pinned: Arc<Pinned>,
-    stage: Stage,
+    pinned: Arc<PinnedExport>,
+    stage: SnapshotFileStage,
 }
 
-enum Stage {
+enum SnapshotFileStage {
     Head,
     Parts,
     Seal(Digest),
-    Over,
+    Done,
 }
 
 impl Service {
     /// Exports the current state, as fresh as every other answer.
     pub async fn save_snapshot(self: &Arc<Self>, ctx: &RequestContext, (): ()) -> Result<SnapshotFile, Error> {
-        let reading = ctx.reading(ReadOptions::default()).await?;
-        let _permit = self.permit::<SaveSnapshot>(ctx.caller()?, Cluster, &reading)?;
-        drop(reading);
+        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+        let _permit = self.authorize::<SaveSnapshot>(ctx.caller()?, Cluster, &read_view)?;
+        drop(read_view);
         // A snapshot of a rehearsal node would look like the newest backup.
         if self.ledger.is_rehearsal() {
-            return Err(InvalidRequest::Unmet("this node only rehearses a restore: save the real cluster").into());
+            return Err(InvalidRequest::FailedPrecondition(
+                "this node only rehearses a restore: save the real cluster",
+            )
+            .into());
         }
         // This node signs the file, so its state must be confirmed first, as before it is opened.
-        self.believed().await?;
-        let leave = self.saving.clone();
-        if Arc::strong_count(&leave) > SAVES_MAX + 1 {
+        self.require_confirmed_state().await?;
+        let export_guard = self.snapshot_exports.clone();
+        if Arc::strong_count(&export_guard) > CONCURRENT_EXPORTS_MAX + 1 {
             return Err(UnavailableReason::Overloaded.into());
         }
-        let image = self.ledger.image().map_err(unreadable)?.ok_or(UnavailableReason::NotInitialized)?;
-        let pinned = Arc::new(Mutex::new(Some((image, leave))));
-        runtime::spawn(let_go(Arc::downgrade(&pinned), self.stopping.subscribe()));
-        Ok(SnapshotFile { service: self.clone(), pinned, stage: Stage::Head })
+        let export =
+            self.ledger.export_snapshot().map_err(log_export_failure)?.ok_or(UnavailableReason::NotInitialized)?;
+        let pinned = Arc::new(Mutex::new(Some((export, export_guard))));
+        runtime::spawn(release_export_on_timeout_or_stop(Arc::downgrade(&pinned), self.stopping.subscribe()));
+        Ok(SnapshotFile { service: self.clone(), pinned, stage: SnapshotFileStage::Head })
     }
 }
 
 impl SnapshotFile {
     /// The next bytes of the file, at most one part; none after its end.
-    pub fn piece(&mut self) -> Result<Option<Vec<u8>>, Error> {
+    pub fn next_piece(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let mut pinned = self.pinned.lock();
-        let (image, _) = pinned.as_mut().ok_or(UnavailableReason::Deadline)?;
+        let (export, _) = pinned.as_mut().ok_or(UnavailableReason::Deadline)?;
         let (stage, piece) = match &self.stage {
-            Stage::Head => (Stage::Parts, file::head_bytes(image.header())),
-            Stage::Parts => {
-                let (part, link) = image.part().map_err(unreadable)?.ok_or(ENDLESS)?;
-                let over = file::is_end(&part);
-                (if over { Stage::Seal(link) } else { Stage::Parts }, file::part_bytes(&part, &link))
+            SnapshotFileStage::Head => (SnapshotFileStage::Parts, file::encode_header(export.header())),
+            SnapshotFileStage::Parts => {
+                let (part, link) = export.next_part().map_err(log_export_failure)?.ok_or(MISSING_END_ERROR)?;
+                let is_last = file::is_end_part(&part);
+                (
+                    if is_last { SnapshotFileStage::Seal(link) } else { SnapshotFileStage::Parts },
+                    file::encode_part(&part, &link),
+                )
             }
-            Stage::Seal(link) => {
+            SnapshotFileStage::Seal(link) => {
                 let config = &self.service.config;
-                (Stage::Over, file::seal_bytes(config.node, &config.identity, link))
+                (SnapshotFileStage::Done, file::encode_signed_trailer(config.node, &config.identity, link))
             }
-            Stage::Over => return Ok(None),
+            SnapshotFileStage::Done => return Ok(None),
         };
         drop(pinned);
         self.stage = stage;
@@ -83,18 +90,18 @@ impl SnapshotFile {
 }
 
 /// Releases the old versions after the time limit, or when the node stops, even if the caller stopped reading.
-async fn let_go(pinned: Weak<Pinned>, mut stopping: watch::Receiver<bool>) {
-    let stops = stopping.until(|stopping| stopping.then_some(()));
+async fn release_export_on_timeout_or_stop(pinned: Weak<PinnedExport>, mut stopping: watch::Receiver<bool>) {
+    let stops = stopping.wait_for(|stopping| stopping.then_some(()));
     // Ends at the time limit, when the node stops, or when the service is gone.
-    let _ = runtime::timeout(Duration::from_secs(SAVE_S_MAX), stops).await;
+    let _ = runtime::timeout(Duration::from_secs(EXPORT_SECONDS_MAX), stops).await;
     if let Some(pinned) = pinned.upgrade() {
         *pinned.lock() = None;
     }
 }
 
-const ENDLESS: InternalError = InternalError("an image has no end");
+const MISSING_END_ERROR: InternalError = InternalError("an image has no end");
 
-fn unreadable(why: String) -> InternalError {
+fn log_export_failure(why: String) -> InternalError {
     tracing::error!(why, "a snapshot of the state cannot be made");
     InternalError("a snapshot of the state cannot be made")
 }

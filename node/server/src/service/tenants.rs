@@ -1,7 +1,7 @@
 //! Lists tenants, and shows and changes their policies.
 
-use super::change::Replay;
-use super::{ReadOptions, RequestContext, RequestStamp, Service};
+use super::change::ReplayableResult;
+use super::{OptionalIdempotencyKey, ReadOptions, RequestContext, Service};
 use claviger_core::audit::subject;
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, UpdateTenantRequest};
@@ -12,14 +12,14 @@ use claviger_core::policy::{Cluster, GetTenant, ListKeys, ListTenants};
 use claviger_core::record::TenantTag;
 
 /// Tenants per page.
-const PAGE: usize = 256;
+const TENANTS_PER_PAGE: usize = 256;
 
 /// A tenant, its policy, and the revision of the answer.
-pub type TenantAt = (Segment, TenantPolicy, u64);
+pub type TenantWithRevision = (Segment, TenantPolicy, u64);
 
-impl Replay for TenantPolicy {
-    fn replay(kept: &[u8]) -> Option<TenantPolicy> {
-        TenantPolicy::from_bytes(kept).ok()
+impl ReplayableResult for TenantPolicy {
+    fn from_stored_bytes(stored: &[u8]) -> Option<TenantPolicy> {
+        TenantPolicy::from_bytes(stored).ok()
     }
 }
 
@@ -30,12 +30,12 @@ impl Service {
         ctx: &RequestContext,
         after: TenantTag,
     ) -> Result<(Vec<Segment>, Option<TenantTag>, u64), Error> {
-        let (_admitted, reading) = self.long_call(ctx, ReadOptions::default()).await?;
-        drop(self.permit::<ListTenants>(ctx.caller()?, Cluster, &reading)?);
-        ctx.rests_on(&reading);
-        let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.env.clock.now());
-        let (names, next) = decide::list_tenants(&txn_ctx, after, PAGE)?;
-        Ok((names, next, reading.sequence()))
+        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        drop(self.authorize::<ListTenants>(ctx.caller()?, Cluster, &read_view)?);
+        ctx.set_read_view(&read_view);
+        let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+        let (names, next) = decide::list_tenants(&txn_ctx, after, TENANTS_PER_PAGE)?;
+        Ok((names, next, read_view.revision()))
     }
 
     /// As [`Service::list_tenants`]. A caller without that right gets the tenants in which it has rights to keys, on one page.
@@ -48,17 +48,17 @@ impl Service {
             Err(Error::Denied) => {}
             all => return all.map(|(names, next, _)| (names, next)),
         }
-        let (caller, reading) = (ctx.caller()?, ctx.reading(ReadOptions::default()).await?);
-        let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.env.clock.now());
+        let (caller, read_view) = (ctx.caller()?, ctx.await_read_view(ReadOptions::default()).await?);
+        let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now());
         let grants = decide::read_role(&txn_ctx, caller.identity())?.into_iter().flat_map(|(role, _)| role.grants);
         let mut names: Vec<Segment> = grants.map(|grant| grant.tenant).collect();
         names.sort_unstable();
         names.dedup();
-        names.retain(|tenant| self.permit::<ListKeys>(caller, tenant.clone(), &reading).is_ok());
+        names.retain(|tenant| self.authorize::<ListKeys>(caller, tenant.clone(), &read_view).is_ok());
         if names.is_empty() {
             return Err(Error::Denied);
         }
-        ctx.rests_on(&reading);
+        ctx.set_read_view(&read_view);
         Ok((names, None))
     }
 
@@ -66,23 +66,24 @@ impl Service {
         &self,
         ctx: &RequestContext,
         (tenant, read): (Segment, ReadOptions),
-    ) -> Result<TenantAt, Error> {
-        ctx.concerns(subject::keys_of(&tenant));
-        let reading = ctx.reading(read).await?;
-        let tenant = self.permit::<GetTenant>(ctx.caller()?, tenant, &reading)?.spend();
-        ctx.rests_on(&reading);
-        let policy = decide::read_tenant(&reading.opened()?.txn_ctx(&reading.view, self.env.clock.now()), &tenant)?;
-        Ok((tenant, policy, reading.sequence()))
+    ) -> Result<TenantWithRevision, Error> {
+        ctx.set_subject(subject::for_tenant_keys(&tenant));
+        let read_view = ctx.await_read_view(read).await?;
+        let tenant = self.authorize::<GetTenant>(ctx.caller()?, tenant, &read_view)?.into_scope();
+        ctx.set_read_view(&read_view);
+        let policy =
+            decide::read_tenant(&read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()), &tenant)?;
+        Ok((tenant, policy, read_view.revision()))
     }
 
     pub async fn set_object_quota(
         &self,
         ctx: &RequestContext,
-        (tenant, most, request): (Segment, u32, RequestStamp),
-    ) -> Result<TenantAt, Error> {
-        ctx.concerns(subject::objects_of(&tenant));
-        let changed = self.change(ctx, tenant.clone(), request, |txn_ctx, permit, stamp, drbg| {
-            decide::set_object_quota(txn_ctx, permit, most, stamp, drbg)
+        (tenant, objects_max, idempotency_key): (Segment, u32, OptionalIdempotencyKey),
+    ) -> Result<TenantWithRevision, Error> {
+        ctx.set_subject(subject::for_tenant_objects(&tenant));
+        let changed = self.commit_change(ctx, tenant.clone(), idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide::set_object_quota(txn_ctx, permit, objects_max, metadata, drbg)
         });
         changed.await.map(|(policy, revision)| (tenant, policy, revision))
     }
@@ -90,13 +91,13 @@ impl Service {
     pub async fn update_tenant(
         &self,
         ctx: &RequestContext,
-        (tenant, req, request): (Segment, UpdateTenantRequest, RequestStamp),
-    ) -> Result<TenantAt, Error> {
-        ctx.concerns(subject::keys_of(&tenant));
-        ctx.changes(subject::tenant_settings(&req));
+        (tenant, req, idempotency_key): (Segment, UpdateTenantRequest, OptionalIdempotencyKey),
+    ) -> Result<TenantWithRevision, Error> {
+        ctx.set_subject(subject::for_tenant_keys(&tenant));
+        ctx.set_details(subject::for_tenant_update(&req));
         self.check_periods(req.rotation_period_ms, req.destroy_wait_ms.filter(|ms| *ms > 0))?;
-        let changed = self.change(ctx, tenant.clone(), request, |txn_ctx, permit, stamp, drbg| {
-            decide::update_tenant(txn_ctx, permit, req, stamp, drbg)
+        let changed = self.commit_change(ctx, tenant.clone(), idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide::update_tenant(txn_ctx, permit, req, metadata, drbg)
         });
         changed.await.map(|(policy, revision)| (tenant, policy, revision))
     }

@@ -7,8 +7,8 @@ use super::Unsealer;
 use super::handover::ShareAge;
 use crate::service::ReadOptions;
 use claviger_core::audit::OpenedBy;
-use claviger_core::custody::key_slot::{HSM_LOCKED_BYTES_MAX, Half, KeySlot, NewSlot, SlotKind};
-use claviger_core::custody::recovery_grant::{Ground, RECOVERY_GRANT_MS};
+use claviger_core::custody::key_slot::{HSM_LOCKED_BYTES_MAX, KeySlot, RootKeyHalf, SlotKind, UnfinishedSlot};
+use claviger_core::custody::mandate::{MANDATE_MS, RecoverySource};
 use claviger_core::decide;
 use claviger_core::error::{Error, InternalError, UnavailableReason};
 use claviger_core::name::Lineage;
@@ -29,58 +29,63 @@ const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// Longest wait for a probe. An HSM without a network connection often does not answer at all.
 const PROBE_WAIT: Duration = Duration::from_secs(3);
 /// Failed probes in a row after which a node that needs its HSM seals itself.
-const LOST_AFTER: u32 = 3;
+const FAILED_PROBES_MAX: u32 = 3;
 /// The disk entry that says that an operator sealed the node, so that it stays sealed after a restart.
 const SEALED_BY_HAND: &[u8] = b"sealed-by-hand";
 
-pub struct Module {
+pub struct NodeHsm {
     /// Encrypts and decrypts the slots' seeds.
     pub hsm: Arc<dyn Hsm>,
     /// True if the node may be open only while the HSM answers.
-    pub needed: bool,
+    pub required: bool,
 }
 
 /// The HSM's last probes, the last message about opening, and whether only custodians may open the node.
 pub struct AutoUnseal {
-    probed: Mutex<Probed>,
-    said: Mutex<String>,
+    probe_history: Mutex<HsmProbeHistory>,
+    blocked_reason: Mutex<String>,
     /// True if an operator has sealed the node since custodians opened it, or if other nodes answered when it was about to recover without
     /// them. Also stored on disk.
-    by_hand: Mutex<bool>,
+    requires_custodians: Mutex<bool>,
     /// Only one task at a time asks the HSM about every slot, to limit its load.
     unlocking: AsyncMutex<()>,
 }
 
 #[derive(Default)]
-struct Probed {
+struct HsmProbeHistory {
     last: Option<Result<(), HsmFailed>>,
     failed_in_a_row: u32,
 }
 
 impl AutoUnseal {
     /// For a node that starts with this disk. If the disk cannot be read, custodians must open the node.
-    pub fn on(disk: &dyn Disk) -> Self {
+    pub fn load(disk: &dyn Disk) -> Self {
         let noted = disk.read(Space::Node, SEALED_BY_HAND).map_or(true, |noted| noted.is_some());
-        let by_hand = Mutex::new(noted);
-        AutoUnseal { probed: Mutex::default(), said: Mutex::default(), by_hand, unlocking: AsyncMutex::default() }
+        let requires_custodians = Mutex::new(noted);
+        AutoUnseal {
+            probe_history: Mutex::default(),
+            blocked_reason: Mutex::default(),
+            requires_custodians,
+            unlocking: AsyncMutex::default(),
+        }
     }
 
     /// The result of the last probe; none before the first one, and without an HSM.
     pub fn hsm_up(&self) -> Option<bool> {
-        self.probed.lock().last.as_ref().map(Result::is_ok)
+        self.probe_history.lock().last.as_ref().map(Result::is_ok)
     }
 
     /// True if only custodians may open the node. Survives a restart.
-    pub fn waits_for_people(&self) -> bool {
-        *self.by_hand.lock()
+    pub fn requires_custodians(&self) -> bool {
+        *self.requires_custodians.lock()
     }
 
-    fn is_lost(&self) -> bool {
-        self.probed.lock().failed_in_a_row >= LOST_AFTER
+    fn is_hsm_lost(&self) -> bool {
+        self.probe_history.lock().failed_in_a_row >= FAILED_PROBES_MAX
     }
 
-    fn note(&self, probed: Result<(), HsmFailed>) {
-        let mut all = self.probed.lock();
+    fn record_probe_result(&self, probed: Result<(), HsmFailed>) {
+        let mut all = self.probe_history.lock();
         match &probed {
             Ok(()) if all.last != Some(Ok(())) => tracing::info!("the HSM answers"),
             Err(why) if all.last.as_ref() != Some(&Err(why.clone())) => {
@@ -93,46 +98,46 @@ impl AutoUnseal {
     }
 
     /// Why the node does not open on its own; empty before the first attempt.
-    pub fn said(&self) -> String {
-        self.said.lock().clone()
+    pub fn blocked_reason(&self) -> String {
+        self.blocked_reason.lock().clone()
     }
 
     /// Logs the message only if it has changed.
-    pub fn say(&self, why: String) {
-        let mut said = self.said.lock();
-        if *said != why {
+    pub fn set_blocked_reason(&self, why: String) {
+        let mut current = self.blocked_reason.lock();
+        if *current != why {
             tracing::warn!(why, "the node does not open by itself");
-            *said = why;
+            *current = why;
         }
     }
 }
 
 /// Why the HSM does not open the node, as text for the log and the seal status.
-struct Waits(String);
+struct AutoUnsealBlocked(String);
 
-impl<F: Into<Error>> From<F> for Waits {
-    fn from(why: F) -> Self {
-        Waits(why.into().to_string())
+impl<F: Into<Error>> From<F> for AutoUnsealBlocked {
+    fn from(error: F) -> Self {
+        AutoUnsealBlocked(error.into().to_string())
     }
 }
 
-pub(super) const BY_HAND: &str = "it was sealed by hand: custodians must open it";
-const NOT_ALONE: &str =
+pub(super) const BLOCKED_BY_MANUAL_SEAL: &str = "it was sealed by hand: custodians must open it";
+const BLOCKED_DURING_RECOVERY: &str =
     "custodians must open it: it was sealed by hand, or other nodes answered when it should go on without them";
-const LATE: &str =
+const BLOCKED_BY_OLD_MANDATE: &str =
     "its mandate to go on without the others is old: check whether they are still lost; then custodians must open it";
-const TOGETHER: &str = "only custodians and an HSM together open this cluster";
-const AS_A_WHOLE: &str = "the cluster was sealed as a whole: custodians must open it first";
+const BLOCKED_BY_TWO_FACTOR_SLOTS: &str = "only custodians and an HSM together open this cluster";
+const BLOCKED_BY_SEAL_ALL: &str = "the cluster was sealed as a whole: custodians must open it first";
 
 /// Probes the node's HSM until the node is dropped. Returns at once without an HSM.
-pub(crate) async fn probe(unsealer: Weak<Unsealer>) {
+pub(crate) async fn probe_hsm_loop(unsealer: Weak<Unsealer>) {
     loop {
         let Some(unsealer) = unsealer.upgrade() else { return };
         let Some(module) = &unsealer.service.config.hsm else { return };
-        unsealer.auto_unseal.note(within(PROBE_WAIT, module.hsm.probe()).await);
-        if unsealer.service.seal.is_open() && unsealer.misses_its_hsm() {
+        unsealer.auto_unseal.record_probe_result(with_hsm_timeout(PROBE_WAIT, module.hsm.probe()).await);
+        if unsealer.service.seal.is_open() && unsealer.is_required_hsm_lost() {
             tracing::error!("the node seals itself until its HSM answers again, as its configuration says");
-            unsealer.shut_without_hsm().await;
+            unsealer.seal_for_lost_hsm().await;
         }
         drop(unsealer);
         runtime::sleep(PROBE_EVERY).await;
@@ -140,12 +145,12 @@ pub(crate) async fn probe(unsealer: Weak<Unsealer>) {
 }
 
 /// Opens the node with its HSM where that is allowed, and does the work that follows an opening, until the node is dropped.
-pub(crate) async fn attend(unsealer: Weak<Unsealer>) {
-    let Some(mut open) = unsealer.upgrade().map(|unsealer| unsealer.service.seal.follow()) else { return };
+pub(crate) async fn auto_unseal_loop(unsealer: Weak<Unsealer>) {
+    let Some(mut open) = unsealer.upgrade().map(|unsealer| unsealer.service.seal.subscribe()) else { return };
     loop {
         open.borrow_and_update();
         let Some(unsealer) = unsealer.upgrade() else { return };
-        unsealer.look_after_itself().await;
+        unsealer.auto_unseal_step().await;
         drop(unsealer);
         // Wakes at once after an opening: its results must be stored before a possible power failure.
         if let Ok(Err(_)) = runtime::timeout(PROBE_EVERY, open.changed()).await {
@@ -155,35 +160,35 @@ pub(crate) async fn attend(unsealer: Weak<Unsealer>) {
 }
 
 impl Unsealer {
-    async fn look_after_itself(&self) {
+    async fn auto_unseal_step(&self) {
         if self.service.seal.is_open() {
-            return self.stays_open().await;
+            return self.reenable_auto_unseal().await;
         }
         if let Some(module) = &self.service.config.hsm
             && self.auto_unseal.hsm_up() == Some(true)
         {
             match self.open_by_hsm(module).await {
                 Ok(()) => {}
-                Err(Waits(why)) => self.auto_unseal.say(why),
+                Err(AutoUnsealBlocked(why)) => self.auto_unseal.set_blocked_reason(why),
             }
         }
         // No peer is asked before the first probe: the HSM may still open the node.
         let by_hsm = self.service.config.hsm.is_some() && self.auto_unseal.hsm_up().is_none();
         if !self.service.seal.is_open() && self.service.config.by_peers && !by_hsm {
-            self.ask_to_be_opened().await;
+            self.request_unseal_from_peers().await;
         }
     }
 
     /// True if the node must stay sealed because its HSM does not answer.
-    pub(crate) fn misses_its_hsm(&self) -> bool {
-        self.service.config.hsm.as_ref().is_some_and(|module| module.needed) && self.auto_unseal.is_lost()
+    pub(crate) fn is_required_hsm_lost(&self) -> bool {
+        self.service.config.hsm.as_ref().is_some_and(|module| module.required) && self.auto_unseal.is_hsm_lost()
     }
 
     /// Once a node is open, deletes the note that an operator sealed it, and lets HSMs open nodes again after a seal-all.
-    async fn stays_open(&self) {
-        self.auto_unseal.said.lock().clear();
-        let done = match self.forget_sealing().await {
-            Ok(()) => self.arm_slots().await,
+    async fn reenable_auto_unseal(&self) {
+        self.auto_unseal.blocked_reason.lock().clear();
+        let done = match self.clear_manual_seal_marker().await {
+            Ok(()) => self.arm_hsm_slots().await,
             Err(_) => Err(DISK_FAILED),
         };
         if let Err(why) = done {
@@ -191,57 +196,60 @@ impl Unsealer {
         }
     }
 
-    async fn arm_slots(&self) -> Result<(), Error> {
+    async fn arm_hsm_slots(&self) -> Result<(), Error> {
         let txn = {
-            let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
+            let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
             // A seal-all may be applied that has not sealed this node yet. This node's opening says nothing about the new seal epoch.
-            let lasts = view.head().is_some_and(|link| link.header.seal_epoch == opened.seal_epoch);
-            if !lasts || !decide::has_unarmed_slots(&view)? {
+            let is_same_epoch =
+                view.newest_config().is_some_and(|signed_config| signed_config.config.seal_epoch == opened.seal_epoch);
+            if !is_same_epoch || !decide::has_unarmed_slots(&view)? {
                 return Ok(());
             }
-            let mut drbg = entropy::drbg(&*self.service.env.entropy);
+            let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
             decide::arm_slots(&opened.txn_ctx(&view, self.service.env.clock.now()), &mut drbg)?
         };
         if let Some(txn) = txn {
-            self.service.bookkeeping(txn).await?;
+            self.service.try_commit_internal(txn).await?;
         }
         Ok(())
     }
 
     /// Opens the node with a slot of its HSM, unless there is nothing to open yet, or only custodians may open it.
-    async fn open_by_hsm(&self, module: &Module) -> Result<(), Waits> {
+    async fn open_by_hsm(&self, module: &NodeHsm) -> Result<(), AutoUnsealBlocked> {
         // Read first: a seal increments this count before it wipes the keys.
         let seal_history = self.seal_history.lock().count();
-        let mandate = self.service.ledger.recovery_grant().map(|signed| signed.mandate);
+        let mandate = self.service.ledger.pending_mandate().map(|signed| signed.mandate);
         // A restored snapshot needs custodians' shares.
-        let restored = mandate.as_ref().is_some_and(|mandate| !matches!(mandate.ground, Ground::Survivor(_)));
-        let nothing = self.service.ledger.view().head().is_none() || restored;
+        let restored = mandate.as_ref().is_some_and(|mandate| !matches!(mandate.source, RecoverySource::Survivor(_)));
+        let nothing = self.service.ledger.view().newest_config().is_none() || restored;
         if nothing || *self.service.stopping.borrow() {
             return Ok(());
         }
-        if self.auto_unseal.waits_for_people() {
+        if self.auto_unseal.requires_custodians() {
             // Keep the earlier message: it names the node that was in the way.
-            let told = mandate.is_some() && !self.auto_unseal.said().is_empty();
-            let why = if mandate.is_some() { NOT_ALONE } else { BY_HAND };
-            return if told { Ok(()) } else { Err(Waits(why.into())) };
+            let has_reason = mandate.is_some() && !self.auto_unseal.blocked_reason().is_empty();
+            let why = if mandate.is_some() { BLOCKED_DURING_RECOVERY } else { BLOCKED_BY_MANUAL_SEAL };
+            return if has_reason { Ok(()) } else { Err(AutoUnsealBlocked(why.into())) };
         }
         // The node does not act on an old mandate without custodians, because the other nodes may be back.
         let now = self.service.env.clock.now();
-        if mandate.as_ref().is_some_and(|mandate| now > mandate.expires.plus_ms(RECOVERY_GRANT_MS)) {
-            return Err(Waits(LATE.into()));
+        if mandate.as_ref().is_some_and(|mandate| now > mandate.expires.plus_ms(MANDATE_MS)) {
+            return Err(AutoUnsealBlocked(BLOCKED_BY_OLD_MANDATE.into()));
         }
-        let view = self.service.reading(ReadOptions::default()).await?.view;
+        let view = self.service.await_read_view(ReadOptions::default()).await?.ledger;
         let slots = decide::armed_slots(&view, self.service.config.node)?;
-        if slots.is_empty() && decide::takes_both(&decide::slots(&view)?) {
-            return Err(Waits(TOGETHER.into()));
+        if slots.is_empty() && decide::requires_custodians_and_hsm(&decide::read_slots(&view)?) {
+            return Err(AutoUnsealBlocked(BLOCKED_BY_TWO_FACTOR_SLOTS.into()));
         }
         if slots.is_empty() && decide::has_unarmed_slots(&view)? {
-            return Err(Waits(AS_A_WHOLE.into()));
+            return Err(AutoUnsealBlocked(BLOCKED_BY_SEAL_ALL.into()));
         }
-        self.ready_to_open().await?;
-        let head = view.head().ok_or(UnavailableReason::NotInitialized)?.header.clone();
-        let (lineage, commitment) = (&head.lineage, &head.root_commitment);
-        let root = unlocked(module, &slots, lineage, |slot, seed| slot.unlock_with(seed, lineage, commitment)).await?;
+        self.check_ready_to_open().await?;
+        let config = view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config.clone();
+        let (lineage, commitment) = (&config.lineage, &config.root_commitment);
+        let root =
+            unlock_first_slot(module, &slots, lineage, |slot, seed| slot.unlock_with_seed(seed, lineage, commitment))
+                .await?;
         let view = match mandate {
             None => view,
             // Custodians have signed a mandate for this node.
@@ -249,18 +257,21 @@ impl Unsealer {
                 if let Err(why) = self.begin_generation(&root).await {
                     // Without this, a later attempt while the others are unreachable for a moment would end a living cluster.
                     if matches!(why, Error::InvalidRequest(_)) {
-                        self.leave_to_people().await?;
+                        self.disable_auto_unseal().await?;
                     }
                     return Err(why.into());
                 }
                 let begun = self.service.ledger.view();
-                if begun.head().is_none_or(|link| link.header.seal_epoch != head.seal_epoch) {
-                    return Err(Waits(AS_A_WHOLE.into()));
+                if begun
+                    .newest_config()
+                    .is_none_or(|signed_config| signed_config.config.seal_epoch != config.seal_epoch)
+                {
+                    return Err(AutoUnsealBlocked(BLOCKED_BY_SEAL_ALL.into()));
                 }
                 begun
             }
         };
-        self.open_unless_sealed(root, &view, (seal_history, ShareAge::NEVER), OpenedBy::Hsm)?;
+        self.open_unless_sealed_since(root, &view, (seal_history, ShareAge::NEVER), OpenedBy::Hsm)?;
         tracing::info!("its HSM has opened the node");
         Ok(())
     }
@@ -269,19 +280,24 @@ impl Unsealer {
     ///
     /// # Errors
     /// `WithoutHsm`, `HsmAway`: custodians must offer their shares to another node, or later.
-    pub(crate) async fn half_by_hsm(&self, view: &LedgerView) -> Result<Option<Half>, Error> {
+    pub(crate) async fn unlock_hsm_half(&self, view: &LedgerView) -> Result<Option<RootKeyHalf>, Error> {
         let lineage = self.service.ledger.lineage().ok_or(UnavailableReason::NotInitialized)?;
-        self.half_of(decide::slots(view)?, lineage).await
+        self.unlock_hsm_half_from_slots(decide::read_slots(view)?, lineage).await
     }
 
-    /// As [`Unsealer::half_by_hsm`], for any slots, such as those of a snapshot.
-    pub(crate) async fn half_of(&self, slots: Vec<KeySlot>, lineage: Lineage) -> Result<Option<Half>, Error> {
-        let slots = decide::slots_beside_custodians(slots, self.service.config.node);
+    /// As [`Unsealer::unlock_hsm_half`], for any slots, such as those of a snapshot.
+    pub(crate) async fn unlock_hsm_half_from_slots(
+        &self,
+        slots: Vec<KeySlot>,
+        lineage: Lineage,
+    ) -> Result<Option<RootKeyHalf>, Error> {
+        let slots = decide::hsm_half_slots(slots, self.service.config.node);
         if slots.is_empty() {
             return Ok(None);
         }
         let module = self.service.config.hsm.as_ref().ok_or(UnavailableReason::WithoutHsm)?;
-        let half = unlocked(module, &slots, &lineage, |slot, seed| slot.unlock_half_with(seed, &lineage)).await;
+        let half =
+            unlock_first_slot(module, &slots, &lineage, |slot, seed| slot.unlock_half_with_seed(seed, &lineage)).await;
         match half {
             Ok(half) => Ok(Some(half)),
             Err(UnavailableReason::NoSlot) => Err(UnavailableReason::WithoutHsm.into()),
@@ -293,50 +309,54 @@ impl Unsealer {
     ///
     /// # Errors
     /// `HsmAway` if it fails for any slot: an incomplete list would mislead.
-    pub(crate) async fn unlocked_slots(&self) -> Result<Vec<u32>, Error> {
+    pub(crate) async fn slots_unlockable_by_hsm(&self) -> Result<Vec<u32>, Error> {
         let _alone = self.auto_unseal.unlocking.lock().await;
         let (Some(module), Some(lineage)) = (&self.service.config.hsm, self.service.ledger.lineage()) else {
             return Ok(Vec::new());
         };
-        let (mut unlocked, all) = (Vec::new(), decide::slots(&self.service.ledger.view())?);
+        let (mut unlocked, all) = (Vec::new(), decide::read_slots(&self.service.ledger.view())?);
         for slot in all.iter().filter(|slot| matches!(slot.kind, SlotKind::Hsm { .. })) {
-            let (locked, context) = slot.lock(&lineage);
-            match answered(module.hsm.unlock(locked, context)).await {
+            let (locked, context) = slot.locked_seed_and_context(&lineage);
+            match with_default_hsm_timeout(module.hsm.unlock(locked, context)).await {
                 Ok(seed) => unlocked.extend(slot.is_unlocked_by(seed.expose()).then_some(slot.number)),
-                Err(HsmFailed::Foreign) => {}
-                Err(_) => return Err(UnavailableReason::HsmAway.into()),
+                Err(HsmFailed::CannotDecrypt) => {}
+                Err(_) => return Err(UnavailableReason::HsmUnavailable.into()),
             }
         }
         Ok(unlocked)
     }
 
     /// Creates a slot for this node's HSM, and unlocks it once as a test.
-    pub(crate) async fn new_slot(&self, module: &Module) -> Result<KeySlot, Error> {
+    pub(crate) async fn create_hsm_slot(&self, module: &NodeHsm) -> Result<KeySlot, Error> {
         let (new, lineage) = {
-            let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
+            let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
             let kind = SlotKind::Hsm { node: self.service.config.node, seal_epoch: opened.seal_epoch };
-            let mut drbg = entropy::drbg(&*self.service.env.entropy);
-            (NewSlot::generate(decide::free_slot(&view)?, kind, &mut drbg), opened.lineage)
+            let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
+            (UnfinishedSlot::generate(decide::next_slot_number(&view)?, kind, &mut drbg), opened.lineage)
         };
-        let (seed, context) = (SecretBytes::take(new.seed().expose().to_vec()), new.context(&lineage));
-        let locked = answered(module.hsm.lock(seed, context.clone())).await.map_err(told)?;
+        let (seed, context) = (SecretBytes::from_vec(new.seed().expose().to_vec()), new.lock_context_bytes(&lineage));
+        let locked =
+            with_default_hsm_timeout(module.hsm.lock(seed, context.clone())).await.map_err(log_and_hide_hsm_error)?;
         if locked.len() > HSM_LOCKED_BYTES_MAX {
             return Err(InternalError("the HSM's ciphertext is too long for a slot").into());
         }
-        let seed = answered(module.hsm.unlock(locked.clone(), context)).await.map_err(told)?;
+        let seed = with_default_hsm_timeout(module.hsm.unlock(locked.clone(), context))
+            .await
+            .map_err(log_and_hide_hsm_error)?;
         // Read only now, so that the root key is not held while the HSM works.
-        let opened = self.service.seal.opened()?;
-        let slot = new.locked(locked, &opened.root, &lineage, &mut entropy::drbg(&*self.service.env.entropy));
-        let opens = slot.unlock_with(seed.expose(), &lineage, &opened.root.commitment(&lineage)).is_some();
+        let opened = self.service.seal.unsealed_keys()?;
+        let slot =
+            new.into_key_slot(locked, &opened.root, &lineage, &mut entropy::new_drbg(&*self.service.env.entropy));
+        let opens = slot.unlock_with_seed(seed.expose(), &lineage, &opened.root.commitment(&lineage)).is_some();
         if opens { Ok(slot) } else { Err(InternalError("the HSM cannot decrypt what it has encrypted").into()) }
     }
 
     /// Seals the node at once on request, and notes that on disk, so that no HSM opens it after a restart. The future completes when the
     /// keys are wiped and the note is durable.
-    pub(crate) fn shut_by_hand(&self) -> impl Future<Output = Result<(), Error>> + Send + 'static {
-        let mut by_hand = self.auto_unseal.by_hand.lock();
+    pub(crate) fn seal_manually(&self) -> impl Future<Output = Result<(), Error>> + Send + 'static {
+        let mut by_hand = self.auto_unseal.requires_custodians.lock();
         // Repeated calls must not end a running ceremony, or they could keep custodians from opening the node.
-        let (wiped, noted) = (self.shut_alone(*by_hand), self.note_sealed(true));
+        let (wiped, noted) = (self.seal_this_node_only(*by_hand), self.write_manual_seal_marker(true));
         *by_hand = true;
         async move {
             wiped.await;
@@ -345,26 +365,26 @@ impl Unsealer {
     }
 
     /// From now on only custodians may open the node, also after a restart.
-    async fn leave_to_people(&self) -> Result<(), Error> {
+    async fn disable_auto_unseal(&self) -> Result<(), Error> {
         let noted = {
-            let mut by_hand = self.auto_unseal.by_hand.lock();
+            let mut by_hand = self.auto_unseal.requires_custodians.lock();
             *by_hand = true;
-            self.note_sealed(true)
+            self.write_manual_seal_marker(true)
         };
         noted.await.map_err(|_| DISK_FAILED)
     }
 
-    fn forget_sealing(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        let mut by_hand = self.auto_unseal.by_hand.lock();
+    fn clear_manual_seal_marker(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
+        let mut by_hand = self.auto_unseal.requires_custodians.lock();
         // A seal takes the same lock. So either the node is sealed here, or the seal writes its note after this.
         if !*by_hand || !self.service.seal.is_open() {
             return Box::pin(async { Ok(()) });
         }
         *by_hand = false;
-        self.note_sealed(false)
+        self.write_manual_seal_marker(false)
     }
 
-    fn note_sealed(&self, sealed: bool) -> BoxFuture<'static, Result<(), DiskFailed>> {
+    fn write_manual_seal_marker(&self, sealed: bool) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let mut batch = Batch::default();
         match sealed {
             true => batch.put(Space::Node, SEALED_BY_HAND, &[][..]),
@@ -377,43 +397,43 @@ impl Unsealer {
 const DISK_FAILED: Error = Error::Internal(InternalError("the disk failed"));
 
 /// The content of the first slot that the HSM unlocks, read by `read_slot`.
-async fn unlocked<T>(
-    module: &Module,
+async fn unlock_first_slot<T>(
+    module: &NodeHsm,
     slots: &[KeySlot],
     lineage: &Lineage,
-    inside: impl Fn(&KeySlot, &[u8]) -> Option<T>,
+    read_slot: impl Fn(&KeySlot, &[u8]) -> Option<T>,
 ) -> Result<T, UnavailableReason> {
     for slot in slots {
-        let (locked, context) = slot.lock(lineage);
-        match answered(module.hsm.unlock(locked, context)).await {
+        let (locked, context) = slot.locked_seed_and_context(lineage);
+        match with_default_hsm_timeout(module.hsm.unlock(locked, context)).await {
             Ok(seed) => {
-                if let Some(found) = inside(slot, seed.expose()) {
+                if let Some(found) = read_slot(slot, seed.expose()) {
                     return Ok(found);
                 }
             }
             // The slot belongs to another HSM.
-            Err(HsmFailed::Foreign) => {}
+            Err(HsmFailed::CannotDecrypt) => {}
             // The probe logs the reason.
-            Err(_) => return Err(UnavailableReason::HsmAway),
+            Err(_) => return Err(UnavailableReason::HsmUnavailable),
         }
     }
     Err(UnavailableReason::NoSlot)
 }
 
-async fn answered<T>(asked: impl Future<Output = Result<T, HsmFailed>>) -> Result<T, HsmFailed> {
-    within(ANSWER_WAIT, asked).await
+async fn with_default_hsm_timeout<T>(call: impl Future<Output = Result<T, HsmFailed>>) -> Result<T, HsmFailed> {
+    with_hsm_timeout(ANSWER_WAIT, call).await
 }
 
 /// Limits the wait for an answer. The HSM may still work on a call that timed out.
-async fn within<T>(wait: Duration, asked: impl Future<Output = Result<T, HsmFailed>>) -> Result<T, HsmFailed> {
-    let late = || HsmFailed::Away("it does not answer in time".into());
-    runtime::timeout(wait, asked).await.unwrap_or_else(|_| Err(late()))
+async fn with_hsm_timeout<T>(wait: Duration, call: impl Future<Output = Result<T, HsmFailed>>) -> Result<T, HsmFailed> {
+    let late = || HsmFailed::Unavailable("it does not answer in time".into());
+    runtime::timeout(wait, call).await.unwrap_or_else(|_| Err(late()))
 }
 
 /// The error for the caller. The details are only in the node's log.
-fn told(why: HsmFailed) -> Error {
+fn log_and_hide_hsm_error(why: HsmFailed) -> Error {
     tracing::error!(%why, "the HSM refused the request");
-    UnavailableReason::HsmAway.into()
+    UnavailableReason::HsmUnavailable.into()
 }
 
 #[cfg(test)]

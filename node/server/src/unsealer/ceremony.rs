@@ -1,17 +1,18 @@
 //! The unseal ceremony that this node hosts: its one-time key, the accepted shares, and the opening once there are enough.
 
 use super::Unsealer;
-use super::handover::{GIVEN_FOR, HELLO_WAIT, ShareAge, TransferReason};
+use super::handover::{HELLO_WAIT, ShareAge, TRANSFER_RETRY_WINDOW, TransferReason};
 use claviger_core::audit::OpenedBy;
 use claviger_core::cluster_config::ClusterConfig;
 use claviger_core::crypto::SigningKey;
 use claviger_core::custody::ceremony::{
-    Accepted, Ceremony, CeremonyKey, Presence, Progress, ShareWhy, Shown, SignedCeremonyKey,
+    AcceptedShare, Ceremony, CeremonyKey, CeremonyProgress, PossessionProof, PresenceProof, ShareRefusalReason,
+    SignedCeremonyKey,
 };
-use claviger_core::custody::key_slot::{Half, Root, SlotKek, SlotKind};
+use claviger_core::custody::key_slot::{RootKey, RootKeyHalf, SlotKek, SlotKind};
 use claviger_core::custody::key_transport;
 use claviger_core::custody::share::{Share, ShareContext};
-use claviger_core::custody::transcript::{Presented, Transcript};
+use claviger_core::custody::transcript::{PresentedShare, Transcript};
 use claviger_core::decide;
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::kem::KemSecret;
@@ -29,9 +30,9 @@ pub(super) const CEREMONY_MS: u64 = 3_600_000;
 
 /// A ceremony that this node hosts. It exists only in memory, and is wiped when it ends. The shares are not copied to other nodes, because
 /// then a thief would need only one of several hosts. If this node is lost, custodians offer their shares again.
-pub struct OpenCeremony {
+pub struct HostedCeremony {
     ceremony: Ceremony,
-    signed: SignedCeremonyKey,
+    signed_key: SignedCeremonyKey,
     secret: KemSecret,
     /// The custodians whose shares it accepts.
     custodians: Custodians,
@@ -43,14 +44,14 @@ pub struct OpenCeremony {
 }
 
 /// A share that is offered to a ceremony.
-pub struct Offer {
+pub struct ShareOffer {
     pub ceremony: CeremonyId,
     /// The x coordinate of the share.
     pub index: u8,
     /// Encrypted to the ceremony's one-time key.
     pub sealed_share: Vec<u8>,
     /// Proves the share and the custodian's presence.
-    pub shown: Shown,
+    pub proofs: PossessionProof,
     /// The custodian that offers it.
     pub bearer: Identity,
     /// Set if the host of another ceremony passed it on: the longest time since it was offered there.
@@ -58,8 +59,8 @@ pub struct Offer {
 }
 
 /// The result of an accepted share.
-struct Taken {
-    progress: Progress,
+struct AcceptedShareOutcome {
+    progress: CeremonyProgress,
     /// With the last share: the combined secret, and the transcript to store.
     complete: Option<(Secret32, Transcript)>,
     /// The seal epoch of the ceremony.
@@ -67,41 +68,41 @@ struct Taken {
     share_age: ShareAge,
 }
 
-impl OpenCeremony {
+impl HostedCeremony {
     /// What custodians' tools need to verify the ceremony and to encrypt their shares.
-    pub fn signed(&self) -> &SignedCeremonyKey {
-        &self.signed
+    pub fn signed_key(&self) -> &SignedCeremonyKey {
+        &self.signed_key
     }
 
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> CeremonyProgress {
         self.ceremony.progress()
     }
 
-    pub fn expired(&self, now: UnixMs) -> bool {
-        self.ceremony.expired(now)
+    pub fn is_expired(&self, now: UnixMs) -> bool {
+        self.ceremony.is_expired(now)
     }
 
-    pub fn is(&self, id: &CeremonyId) -> bool {
+    pub fn has_id(&self, id: &CeremonyId) -> bool {
         self.ceremony.progress().id == *id
     }
 
     /// As [`Ceremony::presented`].
-    pub fn presented(&self) -> Vec<Presented> {
-        self.ceremony.presented()
+    pub fn presented_shares(&self) -> Vec<PresentedShare> {
+        self.ceremony.presented_shares()
     }
 
     /// As [`Ceremony::shares`].
-    pub fn shares(&self) -> impl Iterator<Item = (&Accepted, &Share, &Presence)> {
+    pub fn shares(&self) -> impl Iterator<Item = (&AcceptedShare, &Share, &PresenceProof)> {
         self.ceremony.shares()
     }
 
     /// True if the ceremony has expired or has enough shares.
-    pub fn over(&self, now: UnixMs) -> bool {
-        self.expired(now) || self.ceremony.is_complete()
+    pub fn is_over(&self, now: UnixMs) -> bool {
+        self.is_expired(now) || self.ceremony.is_complete()
     }
 
     /// The time since the first share was offered.
-    pub(super) fn age(&self, now: Duration) -> Duration {
+    pub(super) fn first_share_age(&self, now: Duration) -> Duration {
         self.share_age.map_or(Duration::ZERO, |share_age| share_age.first_age(now))
     }
 
@@ -111,30 +112,31 @@ impl OpenCeremony {
     }
 
     /// The number of accepted shares, while the ceremony waits for more.
-    pub fn waits_with(&self, now: UnixMs) -> Option<usize> {
-        (!self.over(now)).then(|| self.progress().accepted.len())
+    pub fn pending_share_count(&self, now: UnixMs) -> Option<usize> {
+        (!self.is_over(now)).then(|| self.progress().accepted.len())
     }
 
     /// True if the ceremony belongs to the current generation and seal epoch, and its custodians' shares are still valid. So a seal-all and
     /// new shares end every earlier ceremony.
-    pub fn serves(&self, head: &ClusterConfig) -> bool {
-        let key = &self.signed.key;
-        let same = (key.lineage, key.generation, key.seal_epoch) == (head.lineage, head.generation, head.seal_epoch);
-        same && key.custodians == head.custodians
+    pub fn is_valid_for_config(&self, config: &ClusterConfig) -> bool {
+        let key = &self.signed_key.key;
+        let same =
+            (key.lineage, key.generation, key.seal_epoch) == (config.lineage, config.generation, config.seal_epoch);
+        same && key.custodians == config.custodians
     }
 
     /// The list of custodians that took part, signed by this node.
-    fn transcript(&self, identity: &SigningKey) -> Transcript {
-        Transcript::sign(self.signed.clone(), self.custodians.clone(), self.ceremony.presented(), identity)
+    fn signed_transcript(&self, identity: &SigningKey) -> Transcript {
+        Transcript::sign(self.signed_key.clone(), self.custodians.clone(), self.ceremony.presented_shares(), identity)
     }
 
-    fn offer(&mut self, now: UnixMs, offer: &Offer) -> Result<Progress, Error> {
+    fn add_share(&mut self, now: UnixMs, offer: &ShareOffer) -> Result<CeremonyProgress, Error> {
         let (index, bearer) = (offer.index, &offer.bearer);
-        self.ceremony.expect(now, &offer.ceremony, bearer, index)?;
-        let unreadable = || self.ceremony.refuse(index, bearer, ShareWhy::Unreadable);
-        let share = key_transport::open_share(&self.signed.key, &self.secret, bearer, index, &offer.sealed_share);
+        self.ceremony.precheck_offer(now, &offer.ceremony, bearer, index)?;
+        let unreadable = || self.ceremony.build_refusal(index, bearer, ShareRefusalReason::Unreadable);
+        let share = key_transport::open_share(&self.signed_key.key, &self.secret, bearer, index, &offer.sealed_share);
         let share = share.ok_or_else(unreadable)?;
-        Ok(self.ceremony.offer(now, &offer.ceremony, bearer, index, share, &offer.shown)?)
+        Ok(self.ceremony.offer_share(now, &offer.ceremony, bearer, index, share, &offer.proofs)?)
     }
 }
 
@@ -143,18 +145,18 @@ impl Unsealer {
     pub(crate) fn host_ceremony(&self, opener: &Identity, view: &LedgerView) -> Result<(), Error> {
         let now = self.service.env.clock.now();
         let mut hosted = self.ceremony.lock();
-        let head = &view.head().ok_or(UnavailableReason::NotInitialized)?.header;
-        if let Some(open) = hosted.as_mut().filter(|c| !c.over(now) && c.serves(head)) {
+        let config = &view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config;
+        if let Some(open) = hosted.as_mut().filter(|c| !c.is_over(now) && c.is_valid_for_config(config)) {
             open.stuck = false;
             return Ok(());
         }
         let custodians = self.service.custodians(view).ok_or(InternalError("there is no record of custodians"))?;
-        let secret = KemSecret::from_seed(Secret32::of(entropy::fresh(&*self.service.env.entropy)));
+        let secret = KemSecret::from_seed(Secret32::from_fresh(entropy::draw_fresh(&*self.service.env.entropy)));
         let key = CeremonyKey {
-            lineage: head.lineage,
-            generation: head.generation,
-            seal_epoch: head.seal_epoch,
-            custodians: head.custodians,
+            lineage: config.lineage,
+            generation: config.generation,
+            seal_epoch: config.seal_epoch,
+            custodians: config.custodians,
             opener: opener.clone(),
             opened: now,
             host: self.service.config.node,
@@ -164,37 +166,38 @@ impl Unsealer {
         };
         let ceremony = Ceremony::open(key.clone(), &custodians)
             .map_err(|_| InternalError("the custodians record speaks of no possible sharing"))?;
-        let signed = key.sign(&self.service.config.identity);
-        *hosted = Some(OpenCeremony { ceremony, signed, secret, custodians, share_age: None, stuck: false });
+        let signed_key = key.sign(&self.service.config.identity);
+        *hosted = Some(HostedCeremony { ceremony, signed_key, secret, custodians, share_age: None, stuck: false });
         Ok(())
     }
 
     /// Accepts a share for the ceremony on this node. The last share opens the root key, then this node, and every peer that proves its
     /// identity.
-    pub(crate) async fn take_share(
+    pub(crate) async fn accept_share_and_try_open(
         self: &Arc<Self>,
-        offer: &Offer,
+        offer: &ShareOffer,
         view: &LedgerView,
-    ) -> Result<(Progress, Vec<NodeId>), Error> {
+    ) -> Result<(CeremonyProgress, Vec<NodeId>), Error> {
         // Checked before the share is accepted, so that the custodian can offer it again, here or to another node.
-        let by_hsm = self.able_to_open(view).await?;
+        let by_hsm = self.check_can_accept_shares(view).await?;
         let seal_history = self.seal_history.lock().count();
-        let Taken { progress, complete, seal_epoch, share_age } = self.accept(offer)?;
+        let AcceptedShareOutcome { progress, complete, seal_epoch, share_age } = self.add_share_to_ceremony(offer)?;
         *self.initialized.lock() = None;
         tracing::info!(index = offer.index, bearer = %offer.bearer, "a share was accepted");
         let Some((unsealing, transcript)) = complete else { return Ok((progress, Vec::new())) };
-        let root = self.unlock_newest(&unsealing, by_hsm, view).await?;
+        let root = self.unlock_newest_root(&unsealing, by_hsm, view).await?;
         drop(unsealing);
         // The shares are used up, so the opening must continue even if the caller of the last one disconnects.
         let unsealer = self.clone();
         let since = (seal_history, share_age);
-        let opening = runtime::spawn(async move { unsealer.open_in_its_generation(root, seal_epoch, since).await });
+        let opening = runtime::spawn(async move { unsealer.begin_generation_and_open(root, seal_epoch, since).await });
         opening.await.map_err(|_| UnavailableReason::Stopping)??;
         let unsealer = self.clone();
-        let handing =
-            runtime::spawn(async move { unsealer.hand_over(TransferReason::Brought, share_age, GIVEN_FOR).await });
+        let handing = runtime::spawn(async move {
+            unsealer.send_root_to_all_members(TransferReason::Ceremony, share_age, TRANSFER_RETRY_WINDOW).await
+        });
         let unsealer = Arc::downgrade(self);
-        drop(runtime::spawn(Unsealer::keep_transcript(unsealer, transcript)));
+        drop(runtime::spawn(Unsealer::store_transcript_with_retries(unsealer, transcript)));
         let mut opened = handing.await.unwrap_or_default();
         opened.push(self.service.config.node);
         opened.sort_unstable();
@@ -203,11 +206,11 @@ impl Unsealer {
 
     /// Checks that this node could be opened with enough shares, and returns the HSM's half of the root key if one is needed. On failure,
     /// marks the hosted ceremony as stuck.
-    pub(super) async fn able_to_open(&self, view: &LedgerView) -> Result<Option<Half>, Error> {
+    pub(super) async fn check_can_accept_shares(&self, view: &LedgerView) -> Result<Option<RootKeyHalf>, Error> {
         let able = async {
-            self.ready_to_open().await?;
-            self.still_alone().await?;
-            self.half_by_hsm(view).await
+            self.check_ready_to_open().await?;
+            self.check_others_not_back().await?;
+            self.unlock_hsm_half(view).await
         };
         let able = able.await;
         if let Some(open) = self.ceremony.lock().as_mut() {
@@ -216,86 +219,103 @@ impl Unsealer {
         able
     }
 
-    async fn open_in_its_generation(&self, root: Root, seal_epoch: u64, since: (u64, ShareAge)) -> Result<(), Error> {
+    async fn begin_generation_and_open(
+        &self,
+        root: RootKey,
+        seal_epoch: u64,
+        since: (u64, ShareAge),
+    ) -> Result<(), Error> {
         self.begin_generation(&root).await?;
         let view = self.service.ledger.view();
         // A seal-all has no effect on a node that is sealed already, but it still ends the ceremony.
-        let lasts = view.head().is_some_and(|link| link.header.seal_epoch == seal_epoch);
-        if !lasts {
+        let is_same_epoch =
+            view.newest_config().is_some_and(|signed_config| signed_config.config.seal_epoch == seal_epoch);
+        if !is_same_epoch {
             return Err(UnavailableReason::Sealed.into());
         }
-        self.open_unless_sealed(root, &view, since, OpenedBy::Custodians)
+        self.open_unless_sealed_since(root, &view, since, OpenedBy::Custodians)
     }
 
-    fn accept(&self, offer: &Offer) -> Result<Taken, Error> {
+    fn add_share_to_ceremony(&self, offer: &ShareOffer) -> Result<AcceptedShareOutcome, Error> {
         let now = self.service.env.clock.now();
         let mut hosted = self.ceremony.lock();
         // The current records: a seal-all may have been applied since the share was sent.
         let view = self.service.ledger.view();
-        let head = &view.head().ok_or(UnavailableReason::NotInitialized)?.header;
-        if hosted.as_ref().is_some_and(|open| !open.serves(head)) {
+        let config = &view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config;
+        if hosted.as_ref().is_some_and(|open| !open.is_valid_for_config(config)) {
             *hosted = None;
         }
         let ceremony = hosted.as_mut().ok_or(InvalidRequest::NoCeremony)?;
-        let stopwatch = self.service.env.clock.awake_and_asleep();
-        let share_age =
-            ShareAge::and(ceremony.share_age, offer.passed_on, stopwatch).ok_or(InvalidRequest::NoCeremony)?;
+        let stopwatch = self.service.env.clock.boottime();
+        let share_age = ShareAge::with_added_share(ceremony.share_age, offer.passed_on, stopwatch)
+            .ok_or(InvalidRequest::NoCeremony)?;
         // As for a root key from another node: shares offered before this node was sealed do not open it.
-        let sealed_since = offer.passed_on.is_some() && self.seal_history.lock().since(share_age, stopwatch);
+        let sealed_since =
+            offer.passed_on.is_some() && self.seal_history.lock().was_sealed_or_started_after(share_age, stopwatch);
         if sealed_since {
             return Err(InvalidRequest::NoCeremony.into());
         }
-        let progress = ceremony.offer(now, offer)?;
+        let progress = ceremony.add_share(now, offer)?;
         ceremony.share_age = Some(share_age);
-        let unsealing = ceremony.ceremony.complete().transpose();
+        let unsealing = ceremony.ceremony.combine_shares().transpose();
         let unsealing = unsealing.map_err(|_| InternalError("checked shares did not combine"))?;
-        let transcript = |unsealing| (unsealing, ceremony.transcript(&self.service.config.identity));
-        Ok(Taken { progress, complete: unsealing.map(transcript), seal_epoch: head.seal_epoch, share_age })
+        let transcript = |unsealing| (unsealing, ceremony.signed_transcript(&self.service.config.identity));
+        Ok(AcceptedShareOutcome {
+            progress,
+            complete: unsealing.map(transcript),
+            seal_epoch: config.seal_epoch,
+            share_age,
+        })
     }
 
     /// Unlocks the newest root key. If it was replaced after `view`, asks the HSM for its half again.
-    async fn unlock_newest(
+    async fn unlock_newest_root(
         &self,
         unsealing: &Secret32,
-        by_hsm: Option<Half>,
+        by_hsm: Option<RootKeyHalf>,
         view: &LedgerView,
-    ) -> Result<Root, Error> {
+    ) -> Result<RootKey, Error> {
         let now = self.service.ledger.view();
-        let root = |view: &LedgerView| view.head().map(|link| link.header.root);
-        let by_hsm = if root(&now) == root(view) { by_hsm } else { self.half_by_hsm(&now).await? };
-        self.unlock(unsealing, by_hsm, &now)
+        let root = |view: &LedgerView| view.newest_config().map(|signed_config| signed_config.config.root);
+        let by_hsm = if root(&now) == root(view) { by_hsm } else { self.unlock_hsm_half(&now).await? };
+        self.unlock_root(unsealing, by_hsm, &now)
     }
 
     /// Unlocks the root key with the combined shares, and with the HSM's half if one is needed.
-    fn unlock(&self, unsealing: &Secret32, by_hsm: Option<Half>, view: &LedgerView) -> Result<Root, Error> {
-        let head = &view.head().ok_or(UnavailableReason::NotInitialized)?.header;
+    fn unlock_root(
+        &self,
+        unsealing: &Secret32,
+        by_hsm: Option<RootKeyHalf>,
+        view: &LedgerView,
+    ) -> Result<RootKey, Error> {
+        let config = &view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config;
         let custodians = self.service.custodians(view).ok_or(InternalError("there is no record of custodians"))?;
-        let context = ShareContext::of(head.lineage, &custodians)
+        let context = ShareContext::from_custodians(config.lineage, &custodians)
             .map_err(|_| InternalError("the custodians record speaks of no possible sharing"))?;
         let kind = SlotKind::Custodians { epoch: custodians.epoch };
-        let slot = decide::slots(view)?
+        let slot = decide::read_slots(view)?
             .into_iter()
             .find(|s| s.kind == kind)
             .ok_or(InternalError("no slot is locked by these shares"))?;
-        let slot_kek = SlotKek::custodians(unsealing, &context, slot.number);
+        let slot_kek = SlotKek::from_unsealing_secret(unsealing, &context, slot.number);
         let root = match by_hsm {
-            None => slot.unlock(&slot_kek, &head.lineage, &head.root_commitment),
+            None => slot.unlock(&slot_kek, &config.lineage, &config.root_commitment),
             Some(half) => {
-                let theirs = slot.unlock_half(&slot_kek, &head.lineage);
-                theirs.and_then(|theirs| theirs.with(&half, &head.lineage, &head.root_commitment))
+                let theirs = slot.unlock_half(&slot_kek, &config.lineage);
+                theirs.and_then(|theirs| theirs.combine(&half, &config.lineage, &config.root_commitment))
             }
         };
         Ok(root.ok_or(InternalError("the shares are right, and the slot does not open"))?)
     }
 
     /// Opens this node with the static key from its key file.
-    pub(crate) fn open_by_file(&self, key: Secret32) -> Result<(), Error> {
+    pub(crate) fn open_with_key_file(&self, key: Secret32) -> Result<(), Error> {
         let view = self.service.ledger.view();
-        let head = &view.head().ok_or(UnavailableReason::NotInitialized)?.header;
-        let slot = decide::slots(&view)?.into_iter().find(|s| s.kind == SlotKind::Static);
+        let config = &view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config;
+        let slot = decide::read_slots(&view)?.into_iter().find(|s| s.kind == SlotKind::Static);
         let slot = slot.ok_or(InternalError("the cluster has no static slot"))?;
-        let root = slot.unlock(&SlotKek::static_key(key), &head.lineage, &head.root_commitment);
-        self.open_with(
+        let root = slot.unlock(&SlotKek::from_static_key(key), &config.lineage, &config.root_commitment);
+        self.open_with_root(
             root.ok_or(InternalError("the key file is not that of the static slot"))?,
             &view,
             OpenedBy::KeyFile,
@@ -304,9 +324,9 @@ impl Unsealer {
 
     /// Opens this node with a root key, unless it was sealed since `seal_history` was read. A seal first increments that count and then
     /// wipes the keys, so either the opening notices the seal, or the seal wipes the opened keys.
-    pub(crate) fn open_unless_sealed(
+    pub(crate) fn open_unless_sealed_since(
         &self,
-        root: Root,
+        root: RootKey,
         view: &LedgerView,
         (seal_history, share_age): (u64, ShareAge),
         by: OpenedBy,
@@ -315,31 +335,31 @@ impl Unsealer {
         if counted.count() != seal_history {
             return Err(UnavailableReason::Sealed.into());
         }
-        self.open_with(root, view, by)?;
-        counted.opened(share_age);
+        self.open_with_root(root, view, by)?;
+        counted.record_opening(share_age);
         Ok(())
     }
 
     /// Refuses unless this node may be opened now: the HSM that it needs answers, its audit log matches the head in the ledger, and its
     /// state is confirmed. The audit log of an open node was checked before.
-    pub(crate) async fn ready_to_open(&self) -> Result<(), Error> {
-        if self.misses_its_hsm() {
-            return Err(UnavailableReason::HsmAway.into());
+    pub(crate) async fn check_ready_to_open(&self) -> Result<(), Error> {
+        if self.is_required_hsm_lost() {
+            return Err(UnavailableReason::HsmUnavailable.into());
         }
         if !self.service.seal.is_open() {
-            self.audit.check_against_head(&self.service.ledger.view())?;
+            self.audit.check_log_against_ledger_head(&self.service.ledger.view())?;
         }
-        self.service.believed().await
+        self.service.require_confirmed_state().await
     }
 
     /// Opens this node with a root key and the records at `view`.
-    pub(crate) fn open_with(&self, root: Root, view: &LedgerView, by: OpenedBy) -> Result<(), Error> {
+    pub(crate) fn open_with_root(&self, root: RootKey, view: &LedgerView, by: OpenedBy) -> Result<(), Error> {
         // A node in recovery mode serves no requests before its new generation has begun.
-        let alone = self.service.ledger.recovery_grant().is_some();
-        if !self.service.ledger.trusted() || alone {
+        let alone = self.service.ledger.pending_mandate().is_some();
+        if !self.service.ledger.is_state_trusted() || alone {
             return Err(UnavailableReason::Unproven.into());
         }
-        self.audit.check_against_head(view)?;
+        self.audit.check_log_against_ledger_head(view)?;
         self.service.seal.open(root, view)?;
         *self.initialized.lock() = None;
         self.service.record_opening(by);

@@ -1,16 +1,16 @@
 //! Transfers the root key from an open node to peers that prove their identity.
 
 use super::Unsealer;
-use crate::node::task;
+use crate::node::spawn_detached;
 use crate::peers::{self, ANSWER_WAIT};
 use crate::service::ReadOptions;
 use bytes::Bytes;
 use claviger_core::audit::OpenedBy;
 use claviger_core::codec::Canonical;
-use claviger_core::custody::key_slot::Root;
+use claviger_core::custody::key_slot::RootKey;
 use claviger_core::custody::key_transport::{self, OneTimeKey};
 use claviger_core::kem::{KemPublic, KemSecret};
-use claviger_core::member_list::{Member, Role};
+use claviger_core::member_list::{Member, MemberRole};
 use claviger_core::name::{Lineage, NodeId, Signature};
 use claviger_core::secret::Secret32;
 use claviger_env::network::FrameKind;
@@ -24,7 +24,7 @@ use std::time::Duration;
 /// Attempts to give a peer the root key while the caller of the last share waits.
 const ATTEMPTS: u32 = 3;
 /// How long later attempts continue after a ceremony. A peer that has just joined, or was unreachable, is usually found within seconds.
-pub(super) const GIVEN_FOR: Duration = Duration::from_secs(30);
+pub(super) const TRANSFER_RETRY_WINDOW: Duration = Duration::from_secs(30);
 /// Shares offered before a node started may open it if they are at most this much older. Covers clock differences and the time that a
 /// request travels.
 const START_GRACE: Duration = Duration::from_secs(3);
@@ -32,9 +32,9 @@ const START_GRACE: Duration = Duration::from_secs(3);
 pub(super) const HELLO_WAIT: Duration = Duration::from_secs(2);
 /// How long a custodian waits for a member that has been silent for seconds. The attempts go on afterwards.
 const SILENT_MEMBER_WAIT: Duration = Duration::from_millis(750);
-/// Pause between two attempts. It grows up to [`BETWEEN_LATER_MAX`].
-const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(500);
-const BETWEEN_LATER_MAX: Duration = Duration::from_secs(10);
+/// Pause between two attempts. It grows up to [`RETRY_DELAY_MAX`].
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// A one-time key that this node has signed for a peer, and that is not used yet. Only the newest counts.
 pub struct PendingTransfer {
@@ -43,9 +43,9 @@ pub struct PendingTransfer {
     /// When the shares were offered that opened the sender.
     share_age: ShareAge,
     /// This node's seal count from before it was checked, or from before it asked to be opened.
-    seal_history: u64,
+    seal_count: u64,
     /// True if this node asked for the root key.
-    asked: bool,
+    requested: bool,
 }
 
 /// When the first and the last of some shares were offered: as ages at `moment`, by this node's monotonic clock, which may have started
@@ -63,13 +63,17 @@ impl ShareAge {
     pub const NEVER: ShareAge = ShareAge { first: Duration::MAX, last: Duration::MAX, moment: Duration::ZERO };
 
     /// All shares were offered at `moment`.
-    pub fn at(moment: Duration) -> Self {
+    pub fn offered_at(moment: Duration) -> Self {
         ShareAge { first: Duration::ZERO, last: Duration::ZERO, moment }
     }
 
     /// Adds a share. A share that another host has `passed_on` is as old as that host says, and is accepted only after
     /// a custodian has offered a share here.
-    pub(super) fn and(before: Option<ShareAge>, passed_on: Option<Duration>, now: Duration) -> Option<ShareAge> {
+    pub(super) fn with_added_share(
+        before: Option<ShareAge>,
+        passed_on: Option<Duration>,
+        now: Duration,
+    ) -> Option<ShareAge> {
         let first = before.map_or(Duration::ZERO, |before| before.first_age(now)).max(passed_on.unwrap_or_default());
         let last = if passed_on.is_some() { before?.last_age(now) } else { Duration::ZERO };
         Some(ShareAge { first, last, moment: now })
@@ -90,19 +94,19 @@ impl ShareAge {
 #[derive(Clone, Copy)]
 pub(super) enum TransferReason<'a> {
     /// Custodians have opened this node. Their shares open every member.
-    Brought,
+    Ceremony,
     /// The peer asked for it, and the configuration lets peers open each other.
-    AskedFor,
+    PeerRequest,
     /// The next root key, for a peer that is open.
-    Next(&'a Root),
+    NextRoot(&'a RootKey),
     /// The present root key, for a peer that was away when it was introduced.
-    Missed,
+    MissedRoot,
 }
 
 impl TransferReason<'_> {
     /// True if the peer must prove that it had the present root key or an earlier one.
-    fn is_for_holders(self) -> bool {
-        matches!(self, TransferReason::Next(_) | TransferReason::Missed)
+    fn requires_possession_proof(self) -> bool {
+        matches!(self, TransferReason::NextRoot(_) | TransferReason::MissedRoot)
     }
 }
 
@@ -111,54 +115,59 @@ impl TransferReason<'_> {
 pub struct SealHistory {
     count: u64,
     /// True if one of the seals was requested, rather than caused by a missing root key or HSM.
-    wanted: bool,
-    alone: Option<Duration>,
+    requested: bool,
+    last_node_seal: Option<Duration>,
     /// When the node started; none after it was opened. After a restart, earlier seals are unknown.
     started: Option<Duration>,
     /// When the shares were offered that last opened the node; its start if there were none.
-    by: ShareAge,
+    opening_share_age: ShareAge,
 }
 
 impl SealHistory {
-    /// For a node that starts at `now`, by its monotonic clock. If it was sealed `by_hand` before, that counts as a seal at `now`.
-    pub fn from_start(now: Duration, by_hand: bool) -> Self {
+    /// For a node that starts at `now`, by its monotonic clock. If it was sealed `requires_custodians` before, that counts as a seal at `now`.
+    pub fn new(now: Duration, by_hand: bool) -> Self {
         SealHistory {
             count: 0,
-            wanted: false,
-            alone: by_hand.then_some(now),
+            requested: false,
+            last_node_seal: by_hand.then_some(now),
             started: Some(now),
-            by: ShareAge::at(now),
+            opening_share_age: ShareAge::offered_at(now),
         }
     }
 
     /// Counts a requested seal. `alone`: the time, if only this node is sealed and not the whole region.
-    pub fn add(&mut self, alone: Option<Duration>) {
-        *self = SealHistory { count: self.count + 1, wanted: true, alone: alone.or(self.alone), ..*self };
+    pub fn record_requested_seal(&mut self, alone: Option<Duration>) {
+        *self = SealHistory {
+            count: self.count + 1,
+            requested: true,
+            last_node_seal: alone.or(self.last_node_seal),
+            ..*self
+        };
     }
 
     /// Counts a seal caused by a missing root key or HSM.
-    pub fn add_unwanted(&mut self) {
+    pub fn record_automatic_seal(&mut self) {
         self.count += 1;
     }
 
     /// Notes that a seal was requested while the node was sealed already.
-    pub fn want(&mut self) {
-        self.wanted = true;
+    pub fn record_repeated_seal_request(&mut self) {
+        self.requested = true;
     }
 
     /// True if a seal was requested.
-    pub fn wanted(&self) -> bool {
-        self.wanted
+    pub fn was_seal_requested(&self) -> bool {
+        self.requested
     }
 
     /// The node was opened by shares offered after its last seal, so earlier seals no longer matter.
-    pub fn opened(&mut self, by: ShareAge) {
-        (self.alone, self.started, self.by) = (None, None, by);
+    pub fn record_opening(&mut self, by: ShareAge) {
+        (self.last_node_seal, self.started, self.opening_share_age) = (None, None, by);
     }
 
     /// When the shares were offered that last opened the node; its start if there were none.
-    pub fn by(&self) -> ShareAge {
-        self.by
+    pub fn opening_share_age(&self) -> ShareAge {
+        self.opening_share_age
     }
 
     pub fn count(&self) -> u64 {
@@ -166,9 +175,9 @@ impl SealHistory {
     }
 
     /// True if this node alone was sealed after the first of these shares was offered, or started well after the last one.
-    pub(super) fn since(&self, share_age: ShareAge, now: Duration) -> bool {
+    pub(super) fn was_sealed_or_started_after(&self, share_age: ShareAge, now: Duration) -> bool {
         let ago = |moment: Duration| now.saturating_sub(moment);
-        self.alone.is_some_and(|last| ago(last) <= share_age.first_age(now))
+        self.last_node_seal.is_some_and(|last| ago(last) <= share_age.first_age(now))
             || self.started.is_some_and(|start| ago(start) + START_GRACE <= share_age.last_age(now))
     }
 }
@@ -176,19 +185,24 @@ impl SealHistory {
 impl Unsealer {
     /// Gives the root key to every other member that proves its identity, and returns those that are open then.
     /// Attempts for the rest continue in the background for `retry_window`.
-    pub(super) async fn hand_over(
+    pub(super) async fn send_root_to_all_members(
         self: &Arc<Self>,
         reason: TransferReason<'static>,
         share_age: ShareAge,
-        asked_for: Duration,
+        retry_window: Duration,
     ) -> Vec<NodeId> {
-        let until = self.service.env.clock.awake_and_asleep() + asked_for;
+        let until = self.service.env.clock.boottime() + retry_window;
         let given = self.other_members().into_iter().map(|member| async move {
             let (node, unsealer) = (member.node, self.clone());
             let mut giving = runtime::spawn(async move {
-                unsealer.give_patiently(&member, share_age, reason).await.unwrap_or_else(|why| {
+                unsealer.send_root_with_retries(&member, share_age, reason).await.unwrap_or_else(|why| {
                     tracing::warn!(node = node.0, why, "another node is not open yet; trying again");
-                    task(give_later(Arc::downgrade(&unsealer), member, (reason, share_age), until));
+                    spawn_detached(retry_send_root_until(
+                        Arc::downgrade(&unsealer),
+                        member,
+                        (reason, share_age),
+                        until,
+                    ));
                     false
                 })
             });
@@ -205,70 +219,72 @@ impl Unsealer {
 
     /// All other members that have not left the cluster.
     pub(crate) fn other_members(&self) -> Vec<Member> {
-        let members = self.service.ledger.view().roster().map(|r| r.members.clone()).unwrap_or_default();
-        members.into_iter().filter(|m| m.node != self.service.config.node && m.role != Role::Retired).collect()
+        let members = self.service.ledger.view().member_list().map(|r| r.members.clone()).unwrap_or_default();
+        members.into_iter().filter(|m| m.node != self.service.config.node && m.role != MemberRole::Retired).collect()
     }
 
     /// Gives a peer the present or the next root key, and returns whether the peer has it. Tries a few times, because the peer may be
     /// starting or electing a leader.
-    pub(super) async fn give_patiently(
+    pub(super) async fn send_root_with_retries(
         &self,
         member: &Member,
         share_age: ShareAge,
         reason: TransferReason<'_>,
     ) -> Result<bool, String> {
-        let mut given = self.give(member, share_age, reason).await;
+        let mut given = self.send_root(member, share_age, reason).await;
         for _ in 1..ATTEMPTS {
             if given.is_ok() {
                 break;
             }
-            runtime::sleep(BETWEEN_ATTEMPTS).await;
-            given = self.give(member, share_age, reason).await;
+            runtime::sleep(RETRY_DELAY).await;
+            given = self.send_root(member, share_age, reason).await;
         }
         given
     }
 
     /// One attempt to give a peer the present or the next root key.
-    pub(super) async fn give(
+    pub(super) async fn send_root(
         &self,
         member: &Member,
         share_age: ShareAge,
         reason: TransferReason<'_>,
     ) -> Result<bool, String> {
-        let (lineage, seal_epoch) = self.opening()?;
-        let asked_for = matches!(reason, TransferReason::AskedFor);
-        let nonce: [u8; 32] = entropy::fresh(&*self.service.env.entropy).spend();
-        let now = self.service.env.clock.awake_and_asleep();
-        let [first_age_ms, age_ms] = [share_age.first_age(now), share_age.last_age(now)].map(peers::wire_ms);
+        let (lineage, seal_epoch) = self.open_lineage_and_seal_epoch()?;
+        let asked_for = matches!(reason, TransferReason::PeerRequest);
+        let nonce: [u8; 32] = entropy::draw_fresh(&*self.service.env.entropy).into_bytes();
+        let now = self.service.env.clock.boottime();
+        let [first_age_ms, age_ms] = [share_age.first_age(now), share_age.last_age(now)].map(peers::to_wire_ms);
         let nonce_bytes = nonce.to_vec().into();
         let hello = root_request::Step::Hello(peer::Hello { nonce: nonce_bytes, age_ms, asked_for, first_age_ms });
-        let root_response::Step::Key(said) = self.ask_root(member, hello, HELLO_WAIT).await? else {
+        let root_response::Step::Key(response) = self.send_root_request(member, hello, HELLO_WAIT).await? else {
             return Err("it answered with something else".into());
         };
-        let key =
-            one_time_key(&said, lineage, seal_epoch, member, nonce).ok_or("its one-time key is not signed by it")?;
-        if reason.is_for_holders() && !self.service.seal.is_shown(&key, (said.root, &said.holding)) {
+        let key = verify_one_time_key(&response, lineage, seal_epoch, member, nonce)
+            .ok_or("its one-time key is not signed by it")?;
+        if reason.requires_possession_proof()
+            && !self.service.seal.is_valid_possession_proof(&key, (response.root, &response.holding))
+        {
             return Err("it has not shown that it had the root key before".into());
         }
-        if matches!(reason, TransferReason::Missed)
-            && said.root == self.service.seal.opened().map_err(|e| e.to_string())?.root.number()
+        if matches!(reason, TransferReason::MissedRoot)
+            && response.root == self.service.seal.unsealed_keys().map_err(|e| e.to_string())?.root.number()
         {
             // It has the present root key already. Returning ends the attempts, which could disturb the transfer of the next one.
             return Ok(true);
         }
-        let sealed = self.sealed_root(member, &key, reason)?;
+        let sealed = self.seal_root_for_member(member, &key, reason)?;
         let give = root_request::Step::Give(peer::Give { sealed_root: sealed.into() });
         if asked_for {
-            self.service.record_root_given(&member.key).map_err(|e| e.to_string())?;
-            self.service.metrics.reopened.inc();
+            self.service.record_root_key_given(&member.key).map_err(|e| e.to_string())?;
+            self.service.metrics.peers_reopened.inc();
             tracing::warn!(
                 node = member.node.0,
                 "giving the root key to another node because it asked for it; no custodian takes part"
             );
-            self.reopening.gives(member.node, self.service.env.clock.awake_and_asleep());
+            self.reopening.record_root_sent(member.node, self.service.env.clock.boottime());
         }
-        match self.ask_root(member, give, ANSWER_WAIT).await? {
-            root_response::Step::Opened(said) => Ok(said.open),
+        match self.send_root_request(member, give, ANSWER_WAIT).await? {
+            root_response::Step::Opened(response) => Ok(response.open),
             root_response::Step::Key(_) | root_response::Step::Unlocked(_) => {
                 Err("it answered with something else".into())
             }
@@ -276,74 +292,80 @@ impl Unsealer {
     }
 
     /// The cluster and the seal epoch that this node is open in.
-    fn opening(&self) -> Result<(Lineage, u64), String> {
-        let opened = self.service.seal.opened().map_err(|e| e.to_string())?;
+    fn open_lineage_and_seal_epoch(&self) -> Result<(Lineage, u64), String> {
+        let opened = self.service.seal.unsealed_keys().map_err(|e| e.to_string())?;
         Ok((opened.lineage, opened.seal_epoch))
     }
 
     /// True if the member still belongs to the cluster with the same key.
-    fn belongs(&self, member: &Member) -> bool {
+    fn is_still_member(&self, member: &Member) -> bool {
         self.other_members().iter().any(|there| (there.node, there.key) == (member.node, member.key))
     }
 
     /// The root key, encrypted for a peer, if this node is still open in the seal epoch of the peer's key.
-    fn sealed_root(&self, member: &Member, key: &OneTimeKey, reason: TransferReason<'_>) -> Result<Vec<u8>, String> {
-        let opened = self.service.seal.opened().map_err(|e| e.to_string())?;
+    fn seal_root_for_member(
+        &self,
+        member: &Member,
+        key: &OneTimeKey,
+        reason: TransferReason<'_>,
+    ) -> Result<Vec<u8>, String> {
+        let opened = self.service.seal.unsealed_keys().map_err(|e| e.to_string())?;
         // Checked after `opened` was read: the member list is then at least as new as the root key, so members that left before it are
         // excluded.
-        if !self.belongs(member) {
+        if !self.is_still_member(member) {
             return Err("it has left the cluster".into());
         }
         if opened.seal_epoch != key.seal_epoch {
             return Err("the region was sealed meanwhile".into());
         }
-        let root = if let TransferReason::Next(next) = reason { next } else { &opened.root };
-        let sealed = key_transport::seal_root(root, key, &mut entropy::drbg(&*self.service.env.entropy));
+        let root = if let TransferReason::NextRoot(next) = reason { next } else { &opened.root };
+        let sealed = key_transport::seal_root(root, key, &mut entropy::new_drbg(&*self.service.env.entropy));
         sealed.ok_or_else(|| "its one-time key is no key".into())
     }
 
-    pub(crate) async fn ask_root(
+    pub(crate) async fn send_root_request(
         &self,
         member: &Member,
         step: root_request::Step,
         wait: Duration,
     ) -> Result<root_response::Step, String> {
-        let question = peer::RootRequest { step: Some(step) };
-        let asked = self.service.ask::<_, peer::RootResponse>(member.node, FrameKind::Root, &question, wait).await;
-        let (from, said) = asked.map_err(|e| e.to_string())?;
+        let request = peer::RootRequest { step: Some(step) };
+        let result =
+            self.service.call_peer::<_, peer::RootResponse>(member.node, FrameKind::Root, &request, wait).await;
+        let (from, response) = result.map_err(|e| e.to_string())?;
         if from.key != member.key {
             return Err("its certificate is not that of the member".into());
         }
-        said.step.ok_or_else(|| "its answer is empty".into())
+        response.step.ok_or_else(|| "its answer is empty".into())
     }
 
     /// Answers a peer's message about the root key.
-    pub(crate) async fn handle_root(&self, from: NodeId, body: Bytes) -> Result<Bytes, String> {
-        let step = peers::read::<peer::RootRequest>(body)?.step.ok_or("the frame is empty")?;
+    pub(crate) async fn handle_root_request(&self, from: NodeId, body: Bytes) -> Result<Bytes, String> {
+        let step = peers::decode_body::<peer::RootRequest>(body)?.step.ok_or("the frame is empty")?;
         let answer = match step {
-            root_request::Step::Hello(hello) => root_response::Step::Key(self.expect_root(from, &hello)?),
+            root_request::Step::Hello(hello) => root_response::Step::Key(self.issue_one_time_key(from, &hello)?),
             root_request::Step::Give(give) => {
-                root_response::Step::Opened(peer::Opened { open: self.take_root(from, &give).await? })
+                root_response::Step::Opened(peer::Opened { open: self.receive_root(from, &give).await? })
             }
             root_request::Step::Reopen(peer::Reopen {}) => {
-                root_response::Step::Opened(peer::Opened { open: self.reopen(from).await? })
+                root_response::Step::Opened(peer::Opened { open: self.handle_reopen_request(from).await? })
             }
             root_request::Step::Agree(peer::Agree { node }) => {
                 self.agree_to_reopen(from, NodeId(node)).await?;
                 root_response::Step::Opened(peer::Opened { open: true })
             }
             root_request::Step::Reopened(peer::Reopened { node, open }) => {
-                root_response::Step::Opened(peer::Opened { open: self.note_reopened(from, NodeId(node), open) })
+                root_response::Step::Opened(peer::Opened { open: self.handle_reopen_report(from, NodeId(node), open) })
             }
             root_request::Step::Unlocks(peer::Unlocks {}) => {
-                let slots = self.unlocked_slots().await.map_err(|e| e.to_string())?;
+                let slots = self.slots_unlockable_by_hsm().await.map_err(|e| e.to_string())?;
                 root_response::Step::Unlocked(peer::Unlocked { slots })
             }
         };
         Ok(peer::RootResponse { step: Some(answer) }.encode_to_vec().into())
     }
 
-    fn expect_root(&self, from: NodeId, hello: &peer::Hello) -> Result<peer::OneTimeKey, String> {
+    fn issue_one_time_key(&self, from: NodeId, hello: &peer::Hello) -> Result<peer::OneTimeKey, String> {
         // Read under one lock, so that a seal after this is noticed when the root key arrives.
         let (seal_history, open) = {
             let seal_history = self.seal_history.lock();
@@ -351,68 +373,74 @@ impl Unsealer {
         };
         let lineage = self.service.ledger.lineage().ok_or("this node belongs to no cluster yet")?;
         let nonce: [u8; 32] = hello.nonce.as_ref().try_into().map_err(|_| "the nonce is not of 32 bytes")?;
-        let now = self.service.env.clock.awake_and_asleep();
+        let now = self.service.env.clock.boottime();
         // The ages are those when the sender asked. The message may have travelled for up to its deadline.
         let age = |ms| Duration::from_millis(ms).saturating_add(HELLO_WAIT);
         let (first, last) = (age(hello.first_age_ms.max(hello.age_ms)), age(hello.age_ms));
         let share_age = ShareAge { first, last, moment: now };
-        let asked = hello.asked_for.then(|| self.reopening.asks_since(from)).flatten();
-        let late = !open && asked.is_none() && self.seal_history.lock().since(share_age, now);
+        let asked = hello.asked_for.then(|| self.reopening.seal_count_before_request_to(from)).flatten();
+        let late = !open && asked.is_none() && self.seal_history.lock().was_sealed_or_started_after(share_age, now);
         if late {
             return Err("this node was sealed, or started, after those shares were brought".into());
         }
-        let secret = KemSecret::from_seed(Secret32::of(entropy::fresh(&*self.service.env.entropy)));
-        let seal_epoch = self.service.ledger.view().head().ok_or("this node has not caught up")?.header.seal_epoch;
+        let secret = KemSecret::from_seed(Secret32::from_fresh(entropy::draw_fresh(&*self.service.env.entropy)));
+        let seal_epoch =
+            self.service.ledger.view().newest_config().ok_or("this node has not caught up")?.config.seal_epoch;
         let key = OneTimeKey { lineage, to: self.service.config.node, seal_epoch, nonce, public: secret.public() };
         let signature = key.sign(&self.service.config.identity);
-        let (root, holding) =
-            self.service.seal.shows(&key).map_or((0, Vec::new()), |(root, shown)| (root, shown.to_vec()));
+        let (root, holding) = self
+            .service
+            .seal
+            .prove_root_possession(&key)
+            .map_or((0, Vec::new()), |(root, shown)| (root, shown.to_vec()));
         let (public, signature) = (key.public.0.to_vec().into(), signature.0.to_vec().into());
-        let said = peer::OneTimeKey { public, signature, root, holding: holding.into() };
-        let (seal_history, asked) = (asked.unwrap_or(seal_history), asked.is_some());
-        self.pending_transfer.lock().insert(from, PendingTransfer { key, secret, share_age, seal_history, asked });
-        Ok(said)
+        let response = peer::OneTimeKey { public, signature, root, holding: holding.into() };
+        let (seal_count, requested) = (asked.unwrap_or(seal_history), asked.is_some());
+        self.pending_transfer.lock().insert(from, PendingTransfer { key, secret, share_age, seal_count, requested });
+        Ok(response)
     }
 
     /// Opens this node with the root key from a peer, after reading the newest records. A root key that no cluster config names yet is kept
     /// for later, if the node is open.
-    async fn take_root(&self, from: NodeId, give: &peer::Give) -> Result<bool, String> {
+    async fn receive_root(&self, from: NodeId, give: &peer::Give) -> Result<bool, String> {
         let pending_transfer = self.pending_transfer.lock().remove(&from).ok_or("this node expects no root key")?;
-        let reading = self.service.reading(ReadOptions::default()).await.map_err(|e| e.to_string())?;
-        let head = reading.view.head().ok_or("this node has not caught up")?;
-        if head.header.seal_epoch != pending_transfer.key.seal_epoch {
+        let read_view = self.service.await_read_view(ReadOptions::default()).await.map_err(|e| e.to_string())?;
+        let signed_config = read_view.ledger.newest_config().ok_or("this node has not caught up")?;
+        if signed_config.config.seal_epoch != pending_transfer.key.seal_epoch {
             return Err("the region was sealed meanwhile".into());
         }
         let root = key_transport::open_root(&give.sealed_root, &pending_transfer.key, &pending_transfer.secret);
         let root = root.ok_or("the root key was sealed for another moment")?;
-        if !pending_transfer.asked && root.commitment(&head.header.lineage) == head.header.root_commitment {
-            self.end_waiting_ceremony(pending_transfer.share_age);
+        if !pending_transfer.requested
+            && root.commitment(&signed_config.config.lineage) == signed_config.config.root_commitment
+        {
+            self.drop_superseded_ceremony(pending_transfer.share_age);
         }
-        self.ready_to_open().await.map_err(|e| e.to_string())?;
-        if root.number() > head.header.root {
-            return Ok(self.service.seal.expect(from, root));
+        self.check_ready_to_open().await.map_err(|e| e.to_string())?;
+        if root.number() > signed_config.config.root {
+            return Ok(self.service.seal.add_next_root_candidate(from, root));
         }
-        let since = (pending_transfer.seal_history, pending_transfer.share_age);
-        let by = if pending_transfer.asked { OpenedBy::Peers } else { OpenedBy::Custodians };
-        self.open_unless_sealed(root, &reading.view, since, by).map_err(|e| e.to_string())?;
+        let since = (pending_transfer.seal_count, pending_transfer.share_age);
+        let by = if pending_transfer.requested { OpenedBy::Peers } else { OpenedBy::Custodians };
+        self.open_unless_sealed_since(root, &read_view.ledger, since, by).map_err(|e| e.to_string())?;
         Ok(true)
     }
 }
 
 /// Repeats the transfer until the peer has the root key or the time is over.
-async fn give_later(
+async fn retry_send_root_until(
     unsealer: Weak<Unsealer>,
     member: Member,
     (reason, share_age): (TransferReason<'static>, ShareAge),
     until: Duration,
 ) {
-    let (node, mut wait) = (member.node.0, BETWEEN_ATTEMPTS);
+    let (node, mut wait) = (member.node.0, RETRY_DELAY);
     loop {
         runtime::sleep(wait).await;
-        wait = (wait * 5 / 4).min(BETWEEN_LATER_MAX);
-        let Some(unsealer) = unsealer.upgrade().filter(|unsealer| unsealer.belongs(&member)) else { return };
-        let late = unsealer.service.env.clock.awake_and_asleep() > until;
-        match unsealer.give(&member, share_age, reason).await {
+        wait = (wait * 5 / 4).min(RETRY_DELAY_MAX);
+        let Some(unsealer) = unsealer.upgrade().filter(|unsealer| unsealer.is_still_member(&member)) else { return };
+        let late = unsealer.service.env.clock.boottime() > until;
+        match unsealer.send_root(&member, share_age, reason).await {
             Ok(_) => return tracing::info!(node, "another node is open now"),
             Err(why) if late => {
                 return tracing::warn!(
@@ -426,15 +454,15 @@ async fn give_later(
     }
 }
 
-fn one_time_key(
-    said: &peer::OneTimeKey,
+fn verify_one_time_key(
+    response: &peer::OneTimeKey,
     lineage: Lineage,
     seal_epoch: u64,
     member: &Member,
     nonce: [u8; 32],
 ) -> Option<OneTimeKey> {
-    let public = KemPublic::from_bytes(&said.public).ok()?;
-    let signature = said.signature.as_ref().try_into().ok().map(Signature)?;
+    let public = KemPublic::from_bytes(&response.public).ok()?;
+    let signature = response.signature.as_ref().try_into().ok().map(Signature)?;
     let key = OneTimeKey { lineage, to: member.node, seal_epoch, nonce, public };
     key.verify(&member.key, &signature).then_some(key)
 }

@@ -1,7 +1,7 @@
 //! Initializes a cluster: enrols the nodes, agrees on a genesis, creates the shares, and writes the first transaction.
 
 use super::Unsealer;
-use super::answers::known_answers;
+use super::self_test::run_known_answer_tests;
 use crate::peers::{self, ANSWER_WAIT};
 use bytes::Bytes;
 use claviger_core::approval::ApprovalPolicy;
@@ -9,15 +9,17 @@ use claviger_core::codec::{Canonical, Writer};
 use claviger_core::crypto::{self, sha256};
 use claviger_core::custody::duties::DUTIES;
 use claviger_core::custody::share::ShareFile;
-use claviger_core::decide::{self, ClusterInit, Dealt};
+use claviger_core::decide::{self, ClusterInit, DealtShare};
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::keyring::Keyring;
-use claviger_core::member_list::{Countersignature, CustodianKeys, Genesis, Member, MemberList, Role, SignedGenesis};
+use claviger_core::member_list::{
+    Countersignature, CustodianKeys, Genesis, Member, MemberList, MemberRole, SignedGenesis,
+};
 use claviger_core::name::{DiskId, Identity, Lineage, NodeId, Signature, TxnId, VerifyingKey};
 use claviger_core::policy::GrantRecord;
-use claviger_core::txn::{Batch, Outcome, SignedBatch};
-use claviger_env::network::{CallFailed, FrameKind, PeerCertificate};
+use claviger_core::txn::{SignedBatch, TxnBatch, TxnOutcome};
+use claviger_env::network::{FrameKind, PeerCallFailed, PeerCertificate};
 use claviger_env::{entropy, runtime};
 use claviger_proto::peer::v1 as peer;
 use claviger_proto::peer::v1::{found_request, found_response};
@@ -29,7 +31,7 @@ use std::time::Duration;
 const ENROL_DOMAIN: &[u8] = b"claviger/v1/enrol\0";
 
 /// Pause before an initialization without an outcome is proposed again.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The answer of a node that cannot be initialized again. Do not change these words: the asking node may run another release, and looks for
 /// them.
 const HAS_DATA: &str = "this node belongs to a cluster, or to a founding that was not finished";
@@ -54,7 +56,7 @@ pub struct InitRequest {
     /// Rights that exist from the start, for development nodes.
     pub grants: Vec<GrantRecord>,
     /// True if keys may be created before every custodian has verified their share.
-    pub unproven: bool,
+    pub allow_unproven_shares: bool,
     /// Which calls need the custodians' approval from the start, if any.
     pub approvals: Option<ApprovalPolicy>,
 }
@@ -66,7 +68,7 @@ pub struct InitOutcome {
     /// A file for each custodian with the share, encrypted to them. Not stored anywhere else.
     pub shares: Vec<(Identity, String)>,
     /// The revision of the first transaction.
-    pub sequence: u64,
+    pub revision: u64,
 }
 
 impl Unsealer {
@@ -74,48 +76,48 @@ impl Unsealer {
     /// must be authorised already.
     pub(crate) async fn init(self: &Arc<Self>, req: InitRequest) -> Result<InitOutcome, Error> {
         let unsealer = self.clone();
-        let founding = runtime::spawn(async move {
-            let founded = unsealer.init_alone(req.clone()).await?;
-            *unsealer.initialized.lock() = Some((req, founded.clone()));
-            Ok(founded)
+        let init_task = runtime::spawn(async move {
+            let outcome = unsealer.init_exclusively(req.clone()).await?;
+            *unsealer.initialized.lock() = Some((req, outcome.clone()));
+            Ok(outcome)
         });
-        founding.await.unwrap_or(Err(UNFINISHED))
+        init_task.await.unwrap_or(Err(INIT_UNFINISHED))
     }
 
     /// Returns the result of the last initialization again, for an administrator whose answer was lost. The share files are encrypted to
     /// the custodians. Needs an equal request, and is forgotten when a share is accepted here or this node is opened.
-    pub(crate) fn initialized_before(&self, founder: &Identity, req: &InitRequest) -> Option<InitOutcome> {
+    pub(crate) fn cached_init_outcome(&self, founder: &Identity, req: &InitRequest) -> Option<InitOutcome> {
         let kept = self.initialized.lock();
-        let (asked, founded) = kept.as_ref()?;
-        (self.service.config.founders.contains(founder) && asked == req).then(|| founded.clone())
+        let (cached_request, outcome) = kept.as_ref()?;
+        (self.service.config.founders.contains(founder) && cached_request == req).then(|| outcome.clone())
     }
 
-    async fn init_alone(&self, req: InitRequest) -> Result<InitOutcome, Error> {
+    async fn init_exclusively(&self, req: InitRequest) -> Result<InitOutcome, Error> {
         let _alone = self.initializing.try_lock().map_err(|_| UnavailableReason::Contended)?;
         // Keys generated here are used for the whole life of the cluster.
-        known_answers()?;
-        if self.service.ledger.view().head().is_some() {
+        run_known_answer_tests()?;
+        if self.service.ledger.view().newest_config().is_some() {
             return Err(InvalidRequest::AlreadyInitialized.into());
         }
-        if self.restored_here().is_some() {
+        if self.restored_snapshot().is_some() {
             return Err(InvalidRequest::BadRequest(
                 "a node that holds no restored snapshot: start this node again to discard the one that it holds",
             )
             .into());
         }
-        self.check_init(&req)?;
-        let mut drbg = entropy::drbg(&*self.service.env.entropy);
+        self.check_init_request(&req)?;
+        let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
         let keyring = Keyring::generate(&mut drbg);
-        let genesis = self.genesis(&req, &keyring, &mut drbg).await?;
-        let founding = self.agree(genesis).await?;
-        self.write_init(req, founding, keyring, drbg).await
+        let genesis = self.build_genesis(&req, &keyring, &mut drbg).await?;
+        let signed_genesis = self.collect_genesis_signatures(genesis).await?;
+        self.commit_first_transaction(req, signed_genesis, keyring, drbg).await
     }
 
-    fn check_init(&self, req: &InitRequest) -> Result<(), Error> {
+    fn check_init_request(&self, req: &InitRequest) -> Result<(), Error> {
         let count = req.custodians.len();
-        let by_custodians = self.service.config.unseal.by_custodians();
+        let by_custodians = self.service.config.unseal.is_by_custodians();
         // Checked first: later, all nodes would already have stored the genesis.
-        decide::check_people(&req.administrators, &req.grants)?;
+        decide::validate_administrators_and_grants(&req.administrators, &req.grants)?;
         if !by_custodians && (count > 0 || req.threshold > 0) {
             return Err(InvalidRequest::BadRequest("no custodians: the configuration names a static slot").into());
         }
@@ -123,16 +125,16 @@ impl Unsealer {
             return Err(InvalidRequest::BadRequest("a threshold from 2 to the number of custodians").into());
         }
         if let Some(policy) = &req.approvals {
-            policy.suits_new_cluster(req.threshold, count)?;
+            policy.check_for_new_cluster(req.threshold, count)?;
         }
         check_custodians(&req.custodians)
     }
 
-    async fn genesis(&self, req: &InitRequest, keyring: &Keyring, drbg: &mut Drbg) -> Result<Genesis, Error> {
-        let nonce: [u8; 32] = drbg.fresh().spend();
-        let mut members = vec![self.service.own_member()];
-        for node in self.service.configured_others() {
-            members.push(self.enrolled(node, &nonce).await?);
+    async fn build_genesis(&self, req: &InitRequest, keyring: &Keyring, drbg: &mut Drbg) -> Result<Genesis, Error> {
+        let nonce: [u8; 32] = drbg.fresh().into_bytes();
+        let mut members = vec![self.service.own_member_entry()];
+        for node in self.service.configured_peers() {
+            members.push(self.request_enrolment(node, &nonce).await?);
         }
         members.sort_unstable_by_key(|m| m.node);
         Ok(Genesis {
@@ -143,32 +145,33 @@ impl Unsealer {
             threshold: req.threshold,
             custodians: req.custodians.clone(),
             txn_public: keyring.txn_key().public,
-            roster: MemberList::first(members),
+            member_list: MemberList::initial(members),
         })
     }
 
-    async fn enrolled(&self, node: NodeId, nonce: &[u8; 32]) -> Result<Member, Error> {
+    async fn request_enrolment(&self, node: NodeId, nonce: &[u8; 32]) -> Result<Member, Error> {
         let enrol = peer::Enrol {
             nonce: nonce.to_vec().into(),
             cluster: self.service.config.cluster.to_string(),
             region: self.service.config.region.to_string(),
         };
-        let (from, said) = self.ask_for_init(node, found_request::Step::Enrol(enrol)).await?;
-        let found_response::Step::Enrolment(line) = said else { return Err(STRANGE_ANSWER) };
-        enrolment(&line, &from, nonce).ok_or(STRANGE_ANSWER)
+        let (from, response) = self.send_init_step(node, found_request::Step::Enrol(enrol)).await?;
+        let found_response::Step::Enrolment(enrolment) = response else { return Err(UNEXPECTED_RESPONSE) };
+        verify_enrolment(&enrolment, &from, nonce).ok_or(UNEXPECTED_RESPONSE)
     }
 
-    async fn ask_for_init(
+    async fn send_init_step(
         &self,
         node: NodeId,
         step: found_request::Step,
     ) -> Result<(PeerCertificate, found_response::Step), Error> {
-        let question = peer::FoundRequest { step: Some(step) };
-        let asked = self.service.ask::<_, peer::FoundResponse>(node, FrameKind::Init, &question, ANSWER_WAIT).await;
-        match asked {
+        let request = peer::FoundRequest { step: Some(step) };
+        let result =
+            self.service.call_peer::<_, peer::FoundResponse>(node, FrameKind::Init, &request, ANSWER_WAIT).await;
+        match result {
             Ok((from, peer::FoundResponse { step: Some(step) })) => Ok((from, step)),
-            Ok(_) => Err(STRANGE_ANSWER),
-            Err(CallFailed::Refused(why)) => {
+            Ok(_) => Err(UNEXPECTED_RESPONSE),
+            Err(PeerCallFailed::Refused(why)) => {
                 tracing::warn!(node = node.0, why, "a node refuses to be initialized");
                 let why = if why.contains(INITIALIZED) {
                     IN_A_CLUSTER
@@ -177,9 +180,9 @@ impl Unsealer {
                 } else {
                     "refuses to be initialized: this node's log says why"
                 };
-                Err(InvalidRequest::InTheWay(node, why).into())
+                Err(InvalidRequest::BlockedByNode(node, why).into())
             }
-            Err(CallFailed::Unreachable | CallFailed::Late) => {
+            Err(PeerCallFailed::Unreachable | PeerCallFailed::TimedOut) => {
                 tracing::warn!(node = node.0, "a configured node cannot be reached to initialize it");
                 Err(UnavailableReason::NoQuorum.into())
             }
@@ -187,80 +190,92 @@ impl Unsealer {
     }
 
     /// Stores the genesis on every node, and collects their signatures.
-    async fn agree(&self, genesis: Genesis) -> Result<SignedGenesis, Error> {
+    async fn collect_genesis_signatures(&self, genesis: Genesis) -> Result<SignedGenesis, Error> {
         let bytes = genesis.signed_bytes();
         let own = crypto::sign(&self.service.config.identity, &bytes);
-        self.service.ledger.pin_genesis(&genesis).await.map_err(|_| UNFINISHED)?;
+        self.service.ledger.pin_genesis(&genesis).await.map_err(|_| INIT_UNFINISHED)?;
         let step = peer::Genesis { genesis: genesis.to_bytes().into(), signature: own.0.to_vec().into() };
-        let mut countersignatures = Vec::with_capacity(genesis.roster.members.len());
-        for member in &genesis.roster.members {
+        let mut countersignatures = Vec::with_capacity(genesis.member_list.members.len());
+        for member in &genesis.member_list.members {
             let signature = match member.node == self.service.config.node {
                 true => own,
-                false => self.countersigned(member, &step, &bytes).await?,
+                false => self.request_countersignature(member, &step, &bytes).await?,
             };
             countersignatures.push(Countersignature { node: member.node, signature });
         }
         Ok(SignedGenesis { genesis, countersignatures })
     }
 
-    async fn countersigned(&self, member: &Member, step: &peer::Genesis, bytes: &[u8]) -> Result<Signature, Error> {
-        let (_, said) = self.ask_for_init(member.node, found_request::Step::Genesis(step.clone())).await?;
-        let found_response::Step::Countersignature(given) = said else { return Err(STRANGE_ANSWER) };
-        let signature = given.signature.as_ref().try_into().map(Signature).map_err(|_| STRANGE_ANSWER)?;
+    async fn request_countersignature(
+        &self,
+        member: &Member,
+        step: &peer::Genesis,
+        bytes: &[u8],
+    ) -> Result<Signature, Error> {
+        let (_, response) = self.send_init_step(member.node, found_request::Step::Genesis(step.clone())).await?;
+        let found_response::Step::Countersignature(given) = response else { return Err(UNEXPECTED_RESPONSE) };
+        let signature = given.signature.as_ref().try_into().map(Signature).map_err(|_| UNEXPECTED_RESPONSE)?;
         let good = given.node == member.node.0 && crypto::verify(&member.key, bytes, &signature);
-        if good { Ok(signature) } else { Err(STRANGE_ANSWER) }
+        if good { Ok(signature) } else { Err(UNEXPECTED_RESPONSE) }
     }
 
-    async fn write_init(
+    async fn commit_first_transaction(
         &self,
         req: InitRequest,
-        founding: SignedGenesis,
+        signed_genesis: SignedGenesis,
         mut keyring: Keyring,
         mut drbg: Drbg,
     ) -> Result<InitOutcome, Error> {
-        let lineage = Lineage(sha256(&[&founding.genesis.signed_bytes()]).0);
-        let voters = founding.genesis.roster.members.iter().map(|m| m.node).collect();
+        let lineage = Lineage(sha256(&[&signed_genesis.genesis.signed_bytes()]).0);
+        let voters = signed_genesis.genesis.member_list.members.iter().map(|m| m.node).collect();
         let static_key = self.service.config.unseal.static_key();
-        let InitRequest { administrators, grants, unproven, approvals, .. } = req;
-        let parts = ClusterInit { founding, administrators, grants, static_key, unproven, approvals };
+        let InitRequest { administrators, grants, allow_unproven_shares, approvals, .. } = req;
+        let parts = ClusterInit {
+            signed_genesis,
+            administrators,
+            grants,
+            static_key,
+            allow_unverified_shares: allow_unproven_shares,
+            approvals,
+        };
         let found = decide::init_cluster(parts, &mut keyring, &mut drbg)?;
-        let shares = found.shares.iter().map(share_file).collect::<Result<Vec<_>, _>>()?;
+        let shares = found.shares.iter().map(encrypt_share_file).collect::<Result<Vec<_>, _>>()?;
         let id = found.txn.id;
         let batch =
-            Batch { lineage, generation: 1, author: self.service.config.node, signer: 1, txns: vec![found.txn] };
+            TxnBatch { lineage, generation: 1, author: self.service.config.node, signer: 1, txns: vec![found.txn] };
         let signed = keyring.sign_batch(batch);
-        self.service.ledger.initialize(&voters).await.map_err(|_| UNFINISHED)?;
-        match self.init_outcome(id, signed).await {
-            Outcome::Accepted(sequence) => Ok(InitOutcome { lineage, shares, sequence }),
-            Outcome::Refused(_) => Err(InternalError("the founding was refused by our own state machine").into()),
+        self.service.ledger.initialize_raft(&voters).await.map_err(|_| INIT_UNFINISHED)?;
+        match self.propose_until_decided(id, signed).await {
+            TxnOutcome::Accepted(revision) => Ok(InitOutcome { lineage, shares, revision }),
+            TxnOutcome::Refused(_) => Err(InternalError("the founding was refused by our own state machine").into()),
         }
     }
 
     /// Proposes the first transaction until its outcome is known. Repeating the same batch is safe.
-    async fn init_outcome(&self, id: TxnId, signed: SignedBatch) -> Outcome {
+    async fn propose_until_decided(&self, id: TxnId, signed: SignedBatch) -> TxnOutcome {
         loop {
-            if let Some(outcome) = self.service.ledger.outcome(&id) {
+            if let Some(outcome) = self.service.ledger.txn_outcome(&id) {
                 return outcome;
             }
             match self.service.ledger.propose_signed(signed.clone(), ANSWER_WAIT).await {
                 Ok(outcome) => return outcome,
                 Err(why) => tracing::warn!(?why, "the initialization waits for a majority of the nodes"),
             }
-            runtime::sleep(AGAIN_AFTER).await;
+            runtime::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Clears an unfinished initialization on all nodes. Fails if one cannot be reached.
-    pub(crate) async fn abandon(&self) -> Result<(), Error> {
+    pub(crate) async fn abandon_on_all_nodes(&self) -> Result<(), Error> {
         let _alone = self.initializing.try_lock().map_err(|_| UnavailableReason::Contended)?;
         let Some(lineage) = self.service.ledger.lineage() else { return Ok(()) };
-        if self.service.ledger.init_begun() {
+        if self.service.ledger.has_init_begun() {
             return Err(InvalidRequest::AlreadyInitialized.into());
         }
-        for req in [true, false] {
-            for node in self.service.configured_others() {
-                let step = peer::Abandon { lineage: lineage.0.to_vec().into(), ask: req };
-                self.ask_for_init(node, found_request::Step::Abandon(step)).await?;
+        for check_only in [true, false] {
+            for node in self.service.configured_peers() {
+                let step = peer::Abandon { lineage: lineage.0.to_vec().into(), ask: check_only };
+                self.send_init_step(node, found_request::Step::Abandon(step)).await?;
             }
         }
         self.service.ledger.abandon_genesis().await.map_err(|_| InvalidRequest::AlreadyInitialized.into())
@@ -268,14 +283,14 @@ impl Unsealer {
 
     /// Answers the node that initializes the cluster.
     pub(crate) async fn handle_init(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, String> {
-        if !self.service.config.addresses.contains_key(&from.claims) {
+        if !self.service.config.addresses.contains_key(&from.claimed_id) {
             return Err("the founder is not in this node's configuration".into());
         }
-        let step = peers::read::<peer::FoundRequest>(body)?.step.ok_or("the frame is empty")?;
+        let step = peers::decode_body::<peer::FoundRequest>(body)?.step.ok_or("the frame is empty")?;
         let answer = match step {
-            found_request::Step::Enrol(enrol) => found_response::Step::Enrolment(self.enrol(&enrol)?),
+            found_request::Step::Enrol(enrol) => found_response::Step::Enrolment(self.handle_enrol(&enrol)?),
             found_request::Step::Genesis(genesis) => {
-                found_response::Step::Countersignature(self.countersign(&from, &genesis).await?)
+                found_response::Step::Countersignature(self.countersign_genesis(&from, &genesis).await?)
             }
             found_request::Step::Abandon(abandon) => {
                 self.handle_abandon(&abandon).await?;
@@ -285,12 +300,12 @@ impl Unsealer {
         Ok(peer::FoundResponse { step: Some(answer) }.encode_to_vec().into())
     }
 
-    fn enrol(&self, enrol: &peer::Enrol) -> Result<peer::Enrolment, String> {
+    fn handle_enrol(&self, enrol: &peer::Enrol) -> Result<peer::Enrolment, String> {
         if self.service.ledger.genesis().is_some() {
-            let initialized = if self.service.ledger.view().head().is_some() { INITIALIZED } else { "" };
+            let initialized = if self.service.ledger.view().newest_config().is_some() { INITIALIZED } else { "" };
             return Err(format!("{HAS_DATA}{initialized}"));
         }
-        if self.restored_here().is_some() {
+        if self.restored_snapshot().is_some() {
             return Err("this node waits for the custodians' mandate to continue from a restored snapshot".into());
         }
         if enrol.cluster != self.service.config.cluster.as_str() || enrol.region != self.service.config.region.as_str()
@@ -298,29 +313,29 @@ impl Unsealer {
             return Err("this node is configured for another cluster or region".into());
         }
         let nonce: [u8; 32] = enrol.nonce.as_ref().try_into().map_err(|_| "the nonce is not of 32 bytes")?;
-        let line = self.service.own_member();
-        let signature = crypto::sign(&self.service.config.identity, &enrolment_bytes(&nonce, &line));
+        let member = self.service.own_member_entry();
+        let signature = crypto::sign(&self.service.config.identity, &enrolment_bytes(&nonce, &member));
         Ok(peer::Enrolment {
-            node: line.node.0,
-            disk: line.disk.0.to_vec().into(),
-            key: line.key.0.to_vec().into(),
+            node: member.node.0,
+            disk: member.disk.0.to_vec().into(),
+            key: member.key.0.to_vec().into(),
             signature: signature.0.to_vec().into(),
         })
     }
 
-    async fn countersign(
+    async fn countersign_genesis(
         &self,
         from: &PeerCertificate,
-        said: &peer::Genesis,
+        request: &peer::Genesis,
     ) -> Result<peer::Countersignature, String> {
-        let genesis = Genesis::from_bytes(&said.genesis).map_err(|e| e.to_string())?;
+        let genesis = Genesis::from_bytes(&request.genesis).map_err(|e| e.to_string())?;
         let bytes = genesis.signed_bytes();
-        let signature = said.signature.as_ref().try_into().map(Signature).map_err(|_| "the signature is cut")?;
-        let own = self.service.own_member();
-        let ours = genesis.roster.member(own.node) == Some(&own);
-        let theirs = genesis.roster.member(from.claims).is_some_and(|m| m.key == from.key);
+        let signature = request.signature.as_ref().try_into().map(Signature).map_err(|_| "the signature is cut")?;
+        let own = self.service.own_member_entry();
+        let ours = genesis.member_list.member(own.node) == Some(&own);
+        let theirs = genesis.member_list.member(from.claimed_id).is_some_and(|m| m.key == from.key);
         let configured = genesis.cluster == self.service.config.cluster && genesis.region == self.service.config.region;
-        let nodes = genesis.roster.members.iter().map(|m| &m.node).eq(self.service.config.addresses.keys());
+        let nodes = genesis.member_list.members.iter().map(|m| &m.node).eq(self.service.config.addresses.keys());
         if !(ours && theirs && configured && nodes && crypto::verify(&from.key, &bytes, &signature)) {
             return Err("the genesis does not say what this node's configuration says".into());
         }
@@ -329,14 +344,14 @@ impl Unsealer {
         Ok(peer::Countersignature { node: self.service.config.node.0, signature: own.0.to_vec().into() })
     }
 
-    async fn handle_abandon(&self, said: &peer::Abandon) -> Result<(), String> {
+    async fn handle_abandon(&self, request: &peer::Abandon) -> Result<(), String> {
         match self.service.ledger.lineage() {
             None => Ok(()),
-            Some(_) if self.service.ledger.init_begun() => {
+            Some(_) if self.service.ledger.has_init_begun() => {
                 Err("the log of this node holds an initialization already".into())
             }
-            Some(lineage) if lineage.0[..] == said.lineage[..] && said.ask => Ok(()),
-            Some(lineage) if lineage.0[..] == said.lineage[..] => {
+            Some(lineage) if lineage.0[..] == request.lineage[..] && request.ask => Ok(()),
+            Some(lineage) if lineage.0[..] == request.lineage[..] => {
                 self.service.ledger.abandon_genesis().await.map_err(|e| e.to_string())
             }
             Some(_) => Err("this node belongs to another lineage".into()),
@@ -346,10 +361,10 @@ impl Unsealer {
 
 /// Refuses invalid age recipients, custodians that have not signed their duties, and duplicates.
 pub(crate) fn check_custodians(custodians: &[CustodianKeys]) -> Result<(), Error> {
-    if custodians.iter().any(|c| recipient(c).is_err()) {
+    if custodians.iter().any(|c| parse_age_recipient(c).is_err()) {
         return Err(BAD_RECIPIENT.into());
     }
-    if !custodians.iter().all(|custodian| custodian.has_sworn(DUTIES)) {
+    if !custodians.iter().all(|custodian| custodian.has_signed_duties(DUTIES)) {
         return Err(InvalidRequest::BadRequest(
             "custodians who have signed their duties, as `claviger custodian keygen` does",
         )
@@ -365,7 +380,7 @@ pub(crate) fn check_custodians(custodians: &[CustodianKeys]) -> Result<(), Error
     Ok(())
 }
 
-fn recipient(custodian: &CustodianKeys) -> Result<age::x25519::Recipient, InvalidRequest> {
+fn parse_age_recipient(custodian: &CustodianKeys) -> Result<age::x25519::Recipient, InvalidRequest> {
     custodian.recipient.parse().map_err(|_| BAD_RECIPIENT)
 }
 
@@ -373,9 +388,9 @@ const BAD_RECIPIENT: InvalidRequest = InvalidRequest::BadRequest("an age recipie
 
 /// The file for one custodian: the share, encrypted to their age recipient, with some details in plain text. age uses its own randomness;
 /// none of this is replicated.
-pub(crate) fn share_file(dealt: &Dealt) -> Result<(Identity, String), Error> {
+pub(crate) fn encrypt_share_file(dealt: &DealtShare) -> Result<(Identity, String), Error> {
     let holder = &dealt.holder;
-    let recipient = recipient(holder)?;
+    let recipient = parse_age_recipient(holder)?;
     let payload = dealt.share.to_payload();
     let armor =
         age::encrypt_and_armor(&recipient, payload.expose()).map_err(|_| InternalError("age does not encrypt"))?;
@@ -392,29 +407,29 @@ pub(crate) fn share_file(dealt: &Dealt) -> Result<(Identity, String), Error> {
 }
 
 /// Parses an enrolment. None unless it has this nonce, and is signed by the key of the connection that it came over.
-fn enrolment(line: &peer::Enrolment, from: &PeerCertificate, nonce: &[u8; 32]) -> Option<Member> {
+fn verify_enrolment(enrolment: &peer::Enrolment, from: &PeerCertificate, nonce: &[u8; 32]) -> Option<Member> {
     let member = Member {
-        node: NodeId(line.node),
-        key: line.key.as_ref().try_into().ok().map(VerifyingKey)?,
-        disk: line.disk.as_ref().try_into().ok().map(DiskId)?,
-        role: Role::Voter,
+        node: NodeId(enrolment.node),
+        key: enrolment.key.as_ref().try_into().ok().map(VerifyingKey)?,
+        disk: enrolment.disk.as_ref().try_into().ok().map(DiskId)?,
+        role: MemberRole::Voter,
     };
-    let signature = line.signature.as_ref().try_into().ok().map(Signature)?;
-    let good = member.node == from.claims
+    let signature = enrolment.signature.as_ref().try_into().ok().map(Signature)?;
+    let good = member.node == from.claimed_id
         && member.key == from.key
         && crypto::verify(&member.key, &enrolment_bytes(nonce, &member), &signature);
     good.then_some(member)
 }
 
-fn enrolment_bytes(nonce: &[u8; 32], line: &Member) -> Vec<u8> {
+fn enrolment_bytes(nonce: &[u8; 32], member: &Member) -> Vec<u8> {
     let mut w = Writer::default();
     w.raw(ENROL_DOMAIN).raw(nonce);
-    line.write(&mut w);
+    member.write(&mut w);
     w.into_bytes()
 }
 
-const STRANGE_ANSWER: Error = Error::Internal(InternalError("a node answered the founding with something else"));
-const UNFINISHED: Error = Error::Internal(InternalError(
+const UNEXPECTED_RESPONSE: Error = Error::Internal(InternalError("a node answered the founding with something else"));
+const INIT_UNFINISHED: Error = Error::Internal(InternalError(
     "the initialization did not finish; clear it with `claviger operator init --abandon`",
 ));
 

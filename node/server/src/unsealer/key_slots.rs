@@ -3,16 +3,16 @@
 use super::Unsealer;
 use crate::peers::ANSWER_WAIT;
 use crate::service::RequestContext;
-use crate::service::change::RequestStamp;
+use crate::service::change::OptionalIdempotencyKey;
 use claviger_core::audit::subject;
 use claviger_core::custody::key_slot::{KeySlot, SlotKind};
-use claviger_core::decide::{self, Decision, Next, TxnContext, TxnMetadata};
+use claviger_core::decide::{self, Decision, NextRootKey, TxnContext, TxnMetadata};
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::NodeId;
 use claviger_core::policy::action::{AddSlot, ListSlots, RemoveSlot, RequireSlots, RotateBarrier, RotateRoot};
 use claviger_core::policy::{Action, Cluster, Permit};
-use claviger_core::record::{Version, View};
+use claviger_core::record::{RecordView, Version};
 use claviger_proto::peer::v1 as peer;
 use claviger_proto::peer::v1::{root_request, root_response};
 use futures_util::future::join_all;
@@ -21,146 +21,158 @@ pub struct SlotView {
     pub number: u32,
     pub kind: SlotKind,
     /// True if it can open a node now. After a seal-all, an HSM slot cannot until custodians have opened the cluster.
-    pub opens: bool,
+    pub can_open: bool,
     /// True if it opens only together with a slot of the other kind.
-    pub together: bool,
+    pub needs_other_kind: bool,
 }
 
 impl Unsealer {
     /// Replaces the root key. Returns its number.
-    pub async fn rotate_root(&self, ctx: &RequestContext, request: RequestStamp) -> Result<(u64, Version), Error> {
-        self.turn::<RotateRoot>(ctx, request, None, decide::rotate_root).await
+    pub async fn rotate_root(
+        &self,
+        ctx: &RequestContext,
+        request: OptionalIdempotencyKey,
+    ) -> Result<(u64, Version), Error> {
+        self.commit_with_new_root::<RotateRoot>(ctx, request, None, decide::rotate_root).await
     }
 
     /// Commits a change that needs a new root key. All open nodes receive that key first, except the `leaving` node.
-    pub(super) async fn turn<A: Action<On = Cluster>>(
+    pub(super) async fn commit_with_new_root<A: Action<On = Cluster>>(
         &self,
         ctx: &RequestContext,
-        request: RequestStamp,
-        leaves: Option<NodeId>,
-        decide: impl Fn(&TxnContext<'_>, Permit<A>, &Next, TxnMetadata, &mut Drbg) -> Result<Decision<u64>, Error>,
+        request: OptionalIdempotencyKey,
+        leaving: Option<NodeId>,
+        decide: impl Fn(&TxnContext<'_>, Permit<A>, &NextRootKey, TxnMetadata, &mut Drbg) -> Result<Decision<u64>, Error>,
     ) -> Result<(u64, Version), Error> {
         // Authorise first: only then may nodes be given new keys.
-        self.service.may_begin::<A>(ctx, &request).await?;
-        let _turn = self.turning.lock().await;
-        let next = self.next_root(leaves).await?;
+        self.service.check_approvals_early::<A>(ctx, &request).await?;
+        let _rotation_guard = self.root_rotation_lock.lock().await;
+        let next = self.distribute_next_root(leaving).await?;
         let decide =
             |txn_ctx: &TxnContext<'_>, permit, stamp, drbg: &mut _| decide(txn_ctx, permit, &next, stamp, drbg);
-        self.service.change::<A, u64>(ctx, Cluster, request, decide).await
+        self.service.commit_change::<A, u64>(ctx, Cluster, request, decide).await
     }
 
     /// Adds a slot for this node's HSM. Returns its number.
     pub async fn add_slot(
         &self,
         ctx: &RequestContext,
-        (node, request): (NodeId, RequestStamp),
+        (node, request): (NodeId, OptionalIdempotencyKey),
     ) -> Result<(u64, Version), Error> {
-        ctx.concerns(subject::node(node));
-        drop(self.service.admitted::<AddSlot>(ctx).await?);
+        ctx.set_subject(subject::for_node(node));
+        drop(self.service.authorize_cluster_call::<AddSlot>(ctx).await?);
         if node != self.service.config.node {
             return Err(InvalidRequest::BadRequest("the node whose HSM it is; another one was asked").into());
         }
         // Tested before custodians are asked to approve: a broken HSM, or one with a slot, needs no approval.
         let module = self.service.config.hsm.as_ref().ok_or(InvalidRequest::BadRequest(WITHOUT_HSM))?;
-        let _turn = self.turning.lock().await;
-        let slot = self.new_slot(module).await?;
-        if let Some(there) = self.slot_of_this_hsm().await? {
-            ctx.was_done_before(there.1);
+        let _rotation_guard = self.root_rotation_lock.lock().await;
+        let slot = self.create_hsm_slot(module).await?;
+        if let Some(there) = self.existing_slot_of_own_hsm().await? {
+            ctx.mark_replayed(there.1);
             return Ok(there);
         }
-        self.service.may_begin::<AddSlot>(ctx, &request).await?;
+        self.service.check_approvals_early::<AddSlot>(ctx, &request).await?;
         self.service
-            .change::<AddSlot, u64>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-                decide::add_slot(txn_ctx, permit, (&slot, &self.service.seal.opened()?.root), stamp, drbg)
+            .commit_change::<AddSlot, u64>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
+                decide::add_slot(txn_ctx, permit, (&slot, &self.service.seal.unsealed_keys()?.root), stamp, drbg)
             })
             .await
     }
 
     /// The slot with which this node's HSM can open it already, and the slot's version.
-    async fn slot_of_this_hsm(&self) -> Result<Option<(u64, Version)>, Error> {
-        let (unlocked, view) = (self.unlocked_slots().await?, self.service.ledger.view());
+    async fn existing_slot_of_own_hsm(&self) -> Result<Option<(u64, Version)>, Error> {
+        let (unlocked, view) = (self.slots_unlockable_by_hsm().await?, self.service.ledger.view());
         let own = |slot: &KeySlot| {
             matches!(slot.kind, SlotKind::Hsm { node, .. } if node == self.service.config.node)
                 && unlocked.contains(&slot.number)
         };
         let there = decide::armed_slots(&view, self.service.config.node)?.into_iter().find(own);
-        Ok(there.map(|slot| (slot.number.into(), view.version(&slot.key()))))
+        Ok(there.map(|slot| (slot.number.into(), view.version(&slot.record_key()))))
     }
 
     pub async fn list_slots(&self, ctx: &RequestContext, (): ()) -> Result<Vec<SlotView>, Error> {
-        let reading = self.service.admitted_alone::<ListSlots>(ctx).await?;
-        let armed = decide::armed_slots(&reading.view, self.service.config.node)?;
+        let read_view = self.service.authorize_with_local_fallback::<ListSlots>(ctx).await?;
+        let armed = decide::armed_slots(&read_view.ledger, self.service.config.node)?;
         let opens = |slot: &KeySlot| match slot.kind {
             SlotKind::Custodians { .. } | SlotKind::Static => true,
-            SlotKind::Hsm { .. } => slot.half || armed.iter().any(|one| one.number == slot.number),
+            SlotKind::Hsm { .. } => slot.holds_half || armed.iter().any(|one| one.number == slot.number),
         };
-        let shown =
-            |slot: &KeySlot| SlotView { number: slot.number, kind: slot.kind, opens: opens(slot), together: slot.half };
-        Ok(decide::slots(&reading.view)?.iter().map(shown).collect())
+        let shown = |slot: &KeySlot| SlotView {
+            number: slot.number,
+            kind: slot.kind,
+            can_open: opens(slot),
+            needs_other_kind: slot.holds_half,
+        };
+        Ok(decide::read_slots(&read_view.ledger)?.iter().map(shown).collect())
     }
 
     /// Sets whether opening the cluster needs both custodians and an HSM, or one of them. Returns the number of the new root key.
     pub async fn require_slots(
         &self,
         ctx: &RequestContext,
-        (both, request): (bool, RequestStamp),
+        (both, request): (bool, OptionalIdempotencyKey),
     ) -> Result<(u64, Version), Error> {
-        if let Some(done) = self.service.done_before::<RequireSlots, u64>(ctx, &request).await? {
+        if let Some(done) = self.service.find_earlier_result::<RequireSlots, u64>(ctx, &request).await? {
             return Ok(done);
         }
         // Checked before custodians are asked to approve.
-        let slots = decide::slots(&self.service.admitted::<RequireSlots>(ctx).await?.view)?;
-        if decide::takes_both(&slots) == both {
+        let slots = decide::read_slots(&self.service.authorize_cluster_call::<RequireSlots>(ctx).await?.ledger)?;
+        if decide::requires_custodians_and_hsm(&slots) == both {
             return Err(InvalidRequest::BadRequest("the other kind of opening: this one is in force already").into());
         }
         if both {
-            self.two_hsms_open(&slots).await?;
+            self.check_two_hsms_can_unlock(&slots).await?;
         }
-        self.turn::<RequireSlots>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
-            decide::require_slots(txn_ctx, permit, (both, next), stamp, drbg)
+        self.commit_with_new_root::<RequireSlots>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
+            decide::set_slot_requirement(txn_ctx, permit, (both, next), stamp, drbg)
         })
         .await
     }
 
     /// Refuses unless the HSMs of two nodes can each unlock one of these slots now.
-    async fn two_hsms_open(&self, slots: &[KeySlot]) -> Result<(), Error> {
-        let mut unlocked = self.others_unlock(None).await;
-        unlocked.push((self.service.config.node, self.unlocked_slots().await?));
+    async fn check_two_hsms_can_unlock(&self, slots: &[KeySlot]) -> Result<(), Error> {
+        let mut unlocked = self.slots_unlockable_by_peers(None).await;
+        unlocked.push((self.service.config.node, self.slots_unlockable_by_hsm().await?));
         if decide::has_two_hsms(slots, &unlocked) { Ok(()) } else { Err(InvalidRequest::LastHsm.into()) }
     }
 
     /// Before a node leaves: refuses if the cluster needs an HSM to open and no other node's HSM can unlock a slot now. One is enough,
     /// because the leaving node may be stolen, and must not have to wait for custodians' approval.
-    pub(super) async fn does_without_hsm_of(&self, node: NodeId) -> Result<(), Error> {
+    pub(super) async fn check_other_hsm_remains(&self, node: NodeId) -> Result<(), Error> {
         let of_theirs = |slot: &KeySlot| matches!(slot.kind, SlotKind::Hsm { node: of, .. } if of == node);
         let (gone, left): (Vec<_>, Vec<_>) =
-            decide::slots(&self.service.ledger.view())?.into_iter().partition(of_theirs);
-        if !gone.iter().any(|slot| slot.half) {
+            decide::read_slots(&self.service.ledger.view())?.into_iter().partition(of_theirs);
+        if !gone.iter().any(|slot| slot.holds_half) {
             return Ok(());
         }
-        let mut unlocked = self.others_unlock(Some(node)).await;
-        unlocked.push((self.service.config.node, self.unlocked_slots().await.unwrap_or_default()));
+        let mut unlocked = self.slots_unlockable_by_peers(Some(node)).await;
+        unlocked.push((self.service.config.node, self.slots_unlockable_by_hsm().await.unwrap_or_default()));
         let opens = |slot: &KeySlot| unlocked.iter().any(|(_, numbers)| numbers.contains(&slot.number));
         if left.iter().any(opens) { Ok(()) } else { Err(InvalidRequest::LastHsm.into()) }
     }
 
     /// The slots that the HSM of each other node can unlock now. Skips `without` and nodes that do not answer.
-    async fn others_unlock(&self, without: Option<NodeId>) -> Vec<(NodeId, Vec<u32>)> {
+    async fn slots_unlockable_by_peers(&self, without: Option<NodeId>) -> Vec<(NodeId, Vec<u32>)> {
         let others = self.other_members().into_iter().filter(|member| Some(member.node) != without);
-        let asked = others.map(|member| async move {
-            match self.ask_root(&member, root_request::Step::Unlocks(peer::Unlocks {}), ANSWER_WAIT).await {
-                Ok(root_response::Step::Unlocked(said)) => Some((member.node, said.slots)),
+        let calls = others.map(|member| async move {
+            match self.send_root_request(&member, root_request::Step::Unlocks(peer::Unlocks {}), ANSWER_WAIT).await {
+                Ok(root_response::Step::Unlocked(response)) => Some((member.node, response.slots)),
                 Ok(_) | Err(_) => None,
             }
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(calls).await.into_iter().flatten().collect()
     }
 
     /// Begins a new barrier term. Returns its number.
-    pub async fn rotate_barrier(&self, ctx: &RequestContext, request: RequestStamp) -> Result<(u64, Version), Error> {
+    pub async fn rotate_barrier(
+        &self,
+        ctx: &RequestContext,
+        request: OptionalIdempotencyKey,
+    ) -> Result<(u64, Version), Error> {
         self.service
-            .change::<RotateBarrier, u64>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-                decide::rotate_barrier(txn_ctx, permit, &self.service.seal.opened()?.root, stamp, drbg)
+            .commit_change::<RotateBarrier, u64>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
+                decide::rotate_barrier(txn_ctx, permit, &self.service.seal.unsealed_keys()?.root, stamp, drbg)
             })
             .await
     }
@@ -169,21 +181,22 @@ impl Unsealer {
     pub async fn remove_slot(
         &self,
         ctx: &RequestContext,
-        (slot, request): ((u32, NodeId), RequestStamp),
+        (slot, request): ((u32, NodeId), OptionalIdempotencyKey),
     ) -> Result<(u64, Version), Error> {
-        ctx.concerns(subject::node(slot.1));
-        if let Some(done) = self.service.done_before::<RemoveSlot, u64>(ctx, &request).await? {
+        ctx.set_subject(subject::for_node(slot.1));
+        if let Some(done) = self.service.find_earlier_result::<RemoveSlot, u64>(ctx, &request).await? {
             return Ok(done);
         }
         // Checked before custodians are asked to approve.
-        let view = self.service.admitted::<RemoveSlot>(ctx).await?.view.clone();
-        let (gone, mut left) = (decide::slot_of_hsm(&view, slot.0, slot.1)?, decide::slots(&view)?);
+        let view = self.service.authorize_cluster_call::<RemoveSlot>(ctx).await?.ledger.clone();
+        let (gone, mut left) = (decide::find_hsm_slot(&view, slot.0, slot.1)?, decide::read_slots(&view)?);
         left.retain(|slot| slot.number != gone.number);
-        let belongs = self.service.ledger.roster().is_some_and(|roster| roster.present().contains(&slot.1));
-        if gone.half && belongs {
-            self.two_hsms_open(&left).await?;
+        let belongs =
+            self.service.ledger.member_list().is_some_and(|member_list| member_list.active_nodes().contains(&slot.1));
+        if gone.holds_half && belongs {
+            self.check_two_hsms_can_unlock(&left).await?;
         }
-        self.turn::<RemoveSlot>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
+        self.commit_with_new_root::<RemoveSlot>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
             decide::remove_slot(txn_ctx, permit, (slot, next), stamp, drbg)
         })
         .await

@@ -1,46 +1,46 @@
 //! Opens and seals a node, and replaces what opens it: initialization, unseal ceremonies, HSMs, root keys from other nodes, key rotation,
 //! new shares, recovery. `seal.rs` holds what the root key decrypts.
 
-mod answers;
 mod auto_unseal;
+mod barrier_terms;
 mod ceremony;
-mod gathering;
+mod ceremony_merge;
 mod handover;
 mod init;
 mod key_slots;
+mod peer_unseal;
 mod recovery;
-mod reopening;
 mod resharing;
 mod retirement;
 mod rotation;
+mod self_test;
 mod share_verification;
 mod status;
-mod terms;
 mod unseal;
 
-pub(crate) use answers::known_answers;
-pub use auto_unseal::{AutoUnseal, Module};
-pub(crate) use auto_unseal::{attend, probe};
-pub use ceremony::{Offer, OpenCeremony};
-pub(crate) use gathering::gather;
+pub use auto_unseal::{AutoUnseal, NodeHsm};
+pub(crate) use auto_unseal::{auto_unseal_loop, probe_hsm_loop};
+pub(crate) use barrier_terms::maintain_barrier_terms_loop;
+pub use ceremony::{HostedCeremony, ShareOffer};
+pub(crate) use ceremony_merge::merge_ceremonies_loop;
 pub use handover::{PendingTransfer, SealHistory};
 pub use init::{InitOutcome, InitRequest};
 pub use key_slots::SlotView;
-pub use recovery::{Reach, Recovery, RecoveryConsentRequest, RecoveryRequest};
-pub use reopening::Reopening;
-pub use resharing::{Agreed, NewShares, OnTheirWay, WordOnShares};
-pub use retirement::Retired;
-pub(crate) use rotation::AWAY_MAX;
-pub use share_verification::Shown;
+pub use peer_unseal::PeerUnsealState;
+pub use recovery::{DataRecency, RecoveryConsentRequest, RecoveryRequest, RecoveryStatus};
+pub use resharing::{NewShares, PendingReshare, ReshareConsent, ReshareProgress};
+pub use retirement::RetireOutcome;
+pub(crate) use rotation::MISSED_ROOT_RETRY_WINDOW;
+pub(crate) use self_test::run_known_answer_tests;
+pub use share_verification::ShareListing;
 pub use status::SealStatus;
-pub(crate) use terms::follow_terms;
-pub use unseal::{Begun, OfferShareRequest, Offered};
+pub use unseal::{OfferShareOutcome, OfferShareRequest, RunningCeremony};
 
 use crate::audit::AuditManager;
 use crate::membership::Membership;
 use crate::service::Service;
 use claviger_core::name::NodeId;
-use claviger_ledger::Restored;
+use claviger_ledger::RestoredSnapshot;
 use parking_lot::Mutex;
 use recovery::PendingRecovery;
 use std::collections::BTreeMap;
@@ -55,38 +55,38 @@ pub struct Unsealer {
     initialized: Mutex<Option<(InitRequest, InitOutcome)>>,
     initializing: tokio::sync::Mutex<()>,
     /// Notified when all holders have accepted new shares.
-    pub(crate) agreed: Arc<tokio::sync::Notify>,
+    pub(crate) reshare_agreed: Arc<tokio::sync::Notify>,
     /// Held while the root key is replaced: a node keeps only a few candidates for the next one.
-    turning: tokio::sync::Mutex<()>,
-    pub(crate) ceremony: Mutex<Option<OpenCeremony>>,
+    root_rotation_lock: tokio::sync::Mutex<()>,
+    pub(crate) ceremony: Mutex<Option<HostedCeremony>>,
     pub(crate) seal_history: Mutex<SealHistory>,
     pub(crate) auto_unseal: AutoUnseal,
-    reopening: Reopening,
+    reopening: PeerUnsealState,
     /// Per node that sends the root key.
     pending_transfer: Mutex<BTreeMap<NodeId, PendingTransfer>>,
     /// The mandate that this node asks its custodians to sign.
     pub(crate) recovery: Mutex<Option<PendingRecovery>>,
     /// The restored snapshot that waits for a mandate.
-    pub(crate) restored: Mutex<Option<Restored>>,
+    pub(crate) restored: Mutex<Option<RestoredSnapshot>>,
 }
 
 impl Unsealer {
     /// For a node that has just started, and is sealed.
     pub(crate) fn new(service: Arc<Service>, audit: Arc<AuditManager>, membership: Arc<Membership>) -> Arc<Self> {
-        let auto_unseal = AutoUnseal::on(&*service.env.disk);
-        let seal_history = SealHistory::from_start(service.now(), auto_unseal.waits_for_people());
+        let auto_unseal = AutoUnseal::load(&*service.env.disk);
+        let seal_history = SealHistory::new(service.boottime(), auto_unseal.requires_custodians());
         Arc::new(Unsealer {
             service,
             audit,
             membership,
             initialized: Mutex::new(None),
             initializing: tokio::sync::Mutex::new(()),
-            agreed: Arc::default(),
-            turning: tokio::sync::Mutex::new(()),
+            reshare_agreed: Arc::default(),
+            root_rotation_lock: tokio::sync::Mutex::new(()),
             ceremony: Mutex::new(None),
             seal_history: Mutex::new(seal_history),
             auto_unseal,
-            reopening: Reopening::default(),
+            reopening: PeerUnsealState::default(),
             pending_transfer: Mutex::default(),
             recovery: Mutex::new(None),
             restored: Mutex::new(None),

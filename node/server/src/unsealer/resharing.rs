@@ -1,64 +1,64 @@
 //! Replaces the custodians' shares: creates new ones, collects the holders' consent, and puts them into use.
 
 use super::Unsealer;
-use super::init::{check_custodians, share_file};
-use crate::service::change::{Replay, RequestStamp};
+use super::init::{check_custodians, encrypt_share_file};
+use crate::service::change::{OptionalIdempotencyKey, ReplayableResult};
 use crate::service::{ReadOptions, RequestContext};
-use claviger_core::custody::resharing::Underway;
-use claviger_core::decide::{self, AgreeRequest, ReshareRequest, Reshared, UnprovenSharesRequest};
+use claviger_core::custody::resharing::PendingResharing;
+use claviger_core::decide::{self, AgreeRequest, BegunResharing, ReshareRequest, UnprovenSharesRequest};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::name::Identity;
 use claviger_core::policy::Cluster;
 use claviger_core::policy::action::{BeginResharing, ConsentToResharing, GetResharing};
 use claviger_core::record::Version;
 use claviger_env::{entropy, runtime};
-use claviger_ledger::Proof;
+use claviger_ledger::ClusterProof;
 use std::time::Duration;
 
 /// Longest time that the caller of the last consent waits until the new shares are in use.
-const IN_PLACE_WAIT: Duration = Duration::from_secs(2);
+const ACTIVATION_WAIT: Duration = Duration::from_secs(2);
 
 /// New shares that were just created.
 pub struct NewShares {
     /// What the holders must consent to.
-    pub underway: Underway,
+    pub underway: PendingResharing,
     /// A file for each new holder with the share, encrypted to them. Not stored anywhere else.
     pub shares: Vec<(Identity, String)>,
 }
 
 /// New shares that are not in use yet, with what custodians' tools need to verify them.
-pub struct OnTheirWay {
+pub struct PendingReshare {
     /// What the holders must consent to, and who has.
-    pub underway: Underway,
+    pub underway: PendingResharing,
     /// Proves the cluster config.
-    pub proof: Proof,
+    pub proof: ClusterProof,
 }
 
-pub enum WordOnShares {
+pub enum ReshareConsent {
     /// A holder has verified the new share, or consents with the old one.
     Holder(AgreeRequest),
     /// An administrator names the holders that cannot verify theirs.
-    Administrator(UnprovenSharesRequest, RequestStamp),
+    Administrator(UnprovenSharesRequest, OptionalIdempotencyKey),
 }
 
 /// The progress of the resharing.
-pub struct Agreed {
+pub struct ReshareProgress {
     /// Who has verified a new share, and who consents.
-    pub underway: Underway,
+    pub underway: PendingResharing,
     /// True if the new shares are in use.
     pub done: bool,
 }
 
-impl Replay for Reshared {
+impl ReplayableResult for BegunResharing {
     /// The shares are not stored, so a repeated request creates new ones.
-    fn replay(_: &[u8]) -> Option<Self> {
+    fn from_stored_bytes(_: &[u8]) -> Option<Self> {
         None
     }
 }
 
-impl Replay for Underway {
+impl ReplayableResult for PendingResharing {
     /// Repeating a consent has no further effect, so no answer is kept.
-    fn replay(_: &[u8]) -> Option<Self> {
+    fn from_stored_bytes(_: &[u8]) -> Option<Self> {
         None
     }
 }
@@ -70,44 +70,50 @@ impl Unsealer {
         ctx: &RequestContext,
         req: ReshareRequest,
     ) -> Result<(NewShares, Version), Error> {
-        let (Reshared { underway, shares }, version) = self
+        let (BegunResharing { pending, shares }, version) = self
             .service
-            .change::<BeginResharing, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
+            .commit_change::<BeginResharing, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
                 check_custodians(&req.custodians)?;
                 decide::begin_resharing(txn_ctx, permit, &req, stamp, drbg)
             })
             .await?;
-        let shares = shares.iter().map(share_file).collect::<Result<_, _>>()?;
-        Ok((NewShares { underway, shares }, version))
+        let shares = shares.iter().map(encrypt_share_file).collect::<Result<_, _>>()?;
+        Ok((NewShares { underway: pending, shares }, version))
     }
 
     /// The new shares that are not in use yet. For callers with a cluster role, and for the new holders.
-    pub async fn get_resharing(&self, ctx: &RequestContext, (): ()) -> Result<OnTheirWay, Error> {
-        let reading = ctx.reading(ReadOptions::default()).await?;
-        let permit = self.service.permit::<GetResharing>(ctx.caller()?, Cluster, &reading)?;
-        let underway = decide::dealt(&reading.opened()?.txn_ctx(&reading.view, self.service.env.clock.now()))?;
-        drop(reading);
-        let theirs = |underway: &Underway| {
+    pub async fn get_resharing(&self, ctx: &RequestContext, (): ()) -> Result<PendingReshare, Error> {
+        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+        let permit = self.service.authorize::<GetResharing>(ctx.caller()?, Cluster, &read_view)?;
+        let underway = decide::pending_or_agreed_resharing(
+            &read_view.opened()?.txn_ctx(&read_view.ledger, self.service.env.clock.now()),
+        )?;
+        drop(read_view);
+        let theirs = |underway: &PendingResharing| {
             let who = permit.caller().identity();
             permit.has_cluster_role() || underway.resharing().next.holders.iter().any(|h| h.keys.identity == *who)
         };
         let underway = underway.filter(theirs).ok_or(InvalidRequest::NoCeremony)?;
-        Ok(OnTheirWay { underway, proof: self.service.ledger.proof().ok_or(UnavailableReason::NotInitialized)? })
+        Ok(PendingReshare {
+            underway,
+            proof: self.service.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?,
+        })
     }
 
     /// Records the consent of a holder, or an administrator's decision to finish without some holders. The latter returns no progress.
-    pub async fn handle_resharing(
+    pub async fn handle_reshare_consent(
         &self,
         ctx: &RequestContext,
-        word: WordOnShares,
-    ) -> Result<(Option<Agreed>, Version), Error> {
-        match word {
-            WordOnShares::Holder(req) => {
+        consent: ReshareConsent,
+    ) -> Result<(Option<ReshareProgress>, Version), Error> {
+        match consent {
+            ReshareConsent::Holder(req) => {
                 self.consent_to_resharing(ctx, req).await.map(|(agreed, version)| (Some(agreed), version))
             }
-            WordOnShares::Administrator(req, request) => {
-                self.finish_unproven(ctx, (&req, request)).await.map(|(_, version)| (None, version))
-            }
+            ReshareConsent::Administrator(req, request) => self
+                .finish_resharing_with_unproven_shares(ctx, (&req, request))
+                .await
+                .map(|(_, version)| (None, version)),
         }
     }
 
@@ -116,70 +122,70 @@ impl Unsealer {
         &self,
         ctx: &RequestContext,
         req: AgreeRequest,
-    ) -> Result<(Agreed, Version), Error> {
+    ) -> Result<(ReshareProgress, Version), Error> {
         let (underway, version) = self
             .service
-            .change::<ConsentToResharing, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
+            .commit_change::<ConsentToResharing, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
                 decide::agree_to_resharing(txn_ctx, permit, &req, stamp, drbg)
             })
             .await?;
         let in_place =
             || self.service.custodians(&self.service.ledger.view()).as_ref() == Some(&underway.resharing().next);
         if underway.is_complete() {
-            self.agreed.notify_one();
-            let mut revision = self.service.ledger.subscribe();
+            self.reshare_agreed.notify_one();
+            let mut position = self.service.ledger.subscribe();
             // An unreachable node may delay this. The change then completes after this call has returned.
-            let _ = runtime::timeout(IN_PLACE_WAIT, revision.until(|_| in_place().then_some(()))).await;
+            let _ = runtime::timeout(ACTIVATION_WAIT, position.wait_for(|_| in_place().then_some(()))).await;
         }
         let done = in_place();
-        Ok((Agreed { underway, done }, version))
+        Ok((ReshareProgress { underway, done }, version))
     }
 
     /// Puts the new shares into use though some holders cannot verify theirs. Returns the number of the new root key.
-    pub async fn finish_unproven(
+    pub async fn finish_resharing_with_unproven_shares(
         &self,
         ctx: &RequestContext,
-        (req, request): (&UnprovenSharesRequest, RequestStamp),
+        (req, request): (&UnprovenSharesRequest, OptionalIdempotencyKey),
     ) -> Result<(u64, Version), Error> {
-        if let Some(done) = self.service.done_before::<ConsentToResharing, u64>(ctx, &request).await? {
+        if let Some(done) = self.service.find_earlier_result::<ConsentToResharing, u64>(ctx, &request).await? {
             return Ok(done);
         }
         // Checked before custodians are asked to approve.
         {
-            let reading = self.service.admitted::<ConsentToResharing>(ctx).await?;
-            let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.service.env.clock.now());
-            decide::may_finish_unproven(&txn_ctx, ctx.caller()?.identity(), req)?;
+            let read_view = self.service.authorize_cluster_call::<ConsentToResharing>(ctx).await?;
+            let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
+            decide::check_can_finish_unproven(&txn_ctx, ctx.caller()?.identity(), req)?;
         }
-        self.turn::<ConsentToResharing>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
-            decide::finish_unproven(txn_ctx, permit, (req, next), stamp, drbg)
+        self.commit_with_new_root::<ConsentToResharing>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
+            decide::finish_resharing_unproven(txn_ctx, permit, (req, next), stamp, drbg)
         })
         .await
     }
 
     /// True if all needed consents are there and this node could put the new shares into use.
-    pub(crate) fn new_shares_wait(&self) -> bool {
-        let (opened, view) = (self.service.seal.opened().ok(), self.service.ledger.view());
-        let underway =
-            opened.and_then(|opened| decide::underway(&opened.txn_ctx(&view, self.service.env.clock.now())).ok()?);
+    pub(crate) fn has_agreed_shares_to_activate(&self) -> bool {
+        let (opened, view) = (self.service.seal.unsealed_keys().ok(), self.service.ledger.view());
+        let underway = opened
+            .and_then(|opened| decide::pending_resharing(&opened.txn_ctx(&view, self.service.env.clock.now())).ok()?);
         underway.is_some_and(|underway| underway.is_complete())
     }
 
     /// Puts the new shares into use if all needed consents are there. Any open node may do this at any time; one of several attempts is
     /// accepted.
     pub(crate) async fn finish_resharing(&self) -> Result<(), Error> {
-        let _turn = self.turning.lock().await;
+        let _rotation_guard = self.root_rotation_lock.lock().await;
         if !self.is_resharing_agreed().await? {
             return Ok(());
         }
-        let next = self.next_root(None).await?;
-        let reading = self.service.reading(ReadOptions::default()).await?;
+        let next = self.distribute_next_root(None).await?;
+        let read_view = self.service.await_read_view(ReadOptions::default()).await?;
         let txn = {
-            let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.service.env.clock.now());
-            decide::finish_resharing(&txn_ctx, &next, &mut entropy::drbg(&*self.service.env.entropy))?
+            let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
+            decide::finish_resharing(&txn_ctx, &next, &mut entropy::new_drbg(&*self.service.env.entropy))?
         };
-        drop(reading);
+        drop(read_view);
         if let Some(txn) = txn
-            && self.service.bookkeeping(txn).await?
+            && self.service.try_commit_internal(txn).await?
         {
             tracing::info!("new shares have replaced the old ones");
         }
@@ -187,8 +193,9 @@ impl Unsealer {
     }
 
     async fn is_resharing_agreed(&self) -> Result<bool, Error> {
-        let reading = self.service.reading(ReadOptions::default()).await?;
-        let underway = decide::underway(&reading.opened()?.txn_ctx(&reading.view, self.service.env.clock.now()))?;
+        let read_view = self.service.await_read_view(ReadOptions::default()).await?;
+        let underway =
+            decide::pending_resharing(&read_view.opened()?.txn_ctx(&read_view.ledger, self.service.env.clock.now()))?;
         Ok(underway.is_some_and(|underway| underway.is_complete()))
     }
 }

@@ -1,20 +1,20 @@
 //! Retires a member for good, and gives the remaining members a new root key.
 
 use super::Unsealer;
-use crate::service::{RequestContext, RequestStamp};
+use crate::service::{OptionalIdempotencyKey, RequestContext};
 use claviger_core::audit::subject;
 use claviger_core::decide;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::NodeId;
 use claviger_core::policy::action::RetireMember;
 
-pub struct Retired {
+pub struct RetireOutcome {
     /// The new epoch of the member list.
     pub epoch: u64,
     /// Members that did not confirm the change within a few seconds. Until they do, they may still accept the retired node.
     pub unconfirmed: Vec<NodeId>,
     /// The revision of the change.
-    pub sequence: u64,
+    pub revision: u64,
 }
 
 impl Unsealer {
@@ -23,18 +23,21 @@ impl Unsealer {
     pub async fn retire_member(
         &self,
         ctx: &RequestContext,
-        (node, request): (NodeId, RequestStamp),
-    ) -> Result<Retired, Error> {
-        ctx.concerns(subject::node(node));
-        drop(self.service.admitted::<RetireMember>(ctx).await?);
+        (node, request): (NodeId, OptionalIdempotencyKey),
+    ) -> Result<RetireOutcome, Error> {
+        ctx.set_subject(subject::for_node(node));
+        drop(self.service.authorize_cluster_call::<RetireMember>(ctx).await?);
         if node == self.service.config.node {
-            return Err(UnavailableReason::Leaving.into());
+            return Err(UnavailableReason::CannotRetireSelf.into());
         }
-        self.does_without_hsm_of(node).await?;
-        let retired = self.turn::<RetireMember>(ctx, request, Some(node), |txn_ctx, permit, next, stamp, drbg| {
-            decide::retire_member(txn_ctx, permit, node, next, stamp, drbg)
-        });
-        let (epoch, sequence) = retired.await?;
-        Ok(Retired { epoch, unconfirmed: self.membership.unconfirmed().await, sequence })
+        self.check_other_hsm_remains(node).await?;
+        let retired = self.commit_with_new_root::<RetireMember>(
+            ctx,
+            request,
+            Some(node),
+            |txn_ctx, permit, next, stamp, drbg| decide::retire_member(txn_ctx, permit, node, next, stamp, drbg),
+        );
+        let (epoch, revision) = retired.await?;
+        Ok(RetireOutcome { epoch, unconfirmed: self.membership.members_without_newest_config().await, revision })
     }
 }

@@ -2,8 +2,8 @@
 
 use super::Unsealer;
 use super::handover::TransferReason;
-use claviger_core::custody::key_slot::Root;
-use claviger_core::decide::Next;
+use claviger_core::custody::key_slot::RootKey;
+use claviger_core::decide::NextRootKey;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::NodeId;
 use claviger_core::secret::Secret32;
@@ -14,43 +14,44 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a node keeps sending the new root key to peers that missed a rotation and have sealed themselves.
-pub(crate) const AWAY_MAX: Duration = Duration::from_secs(600);
+pub(crate) const MISSED_ROOT_RETRY_WINDOW: Duration = Duration::from_secs(600);
 
 impl Unsealer {
     /// Generates the next root key, and gives it to every open node except the `leaving` one.
     ///
     /// # Errors
     /// `Sealed`; `NotTaken` if an open node does not accept it.
-    pub(crate) async fn next_root(&self, leaves: Option<NodeId>) -> Result<Next, Error> {
-        let number = self.service.seal.opened()?.root.number().checked_add(1).ok_or(UnavailableReason::Contended)?;
-        let next = Root::new(number, Secret32::of(entropy::fresh(&*self.service.env.entropy)));
-        if !self.service.seal.expect(self.service.config.node, next.copy()) {
+    pub(crate) async fn distribute_next_root(&self, leaving: Option<NodeId>) -> Result<NextRootKey, Error> {
+        let number =
+            self.service.seal.unsealed_keys()?.root.number().checked_add(1).ok_or(UnavailableReason::Contended)?;
+        let next = RootKey::new(number, Secret32::from_fresh(entropy::draw_fresh(&*self.service.env.entropy)));
+        if !self.service.seal.add_next_root_candidate(self.service.config.node, next.copy()) {
             return Err(UnavailableReason::Contended.into());
         }
-        let share_age = self.seal_history.lock().by();
+        let share_age = self.seal_history.lock().opening_share_age();
         let mut others = self.other_members();
-        others.retain(|member| Some(member.node) != leaves);
+        others.retain(|member| Some(member.node) != leaving);
         let given = join_all(others.iter().map(|member| async {
-            let taken = self.give_patiently(member, share_age, TransferReason::Next(&next)).await;
-            let goes_on = taken.unwrap_or(false) || !self.is_open_there(member.node).await;
+            let taken = self.send_root_with_retries(member, share_age, TransferReason::NextRoot(&next)).await;
+            let goes_on = taken.unwrap_or(false) || !self.is_peer_open(member.node).await;
             (!goes_on).then_some(member.node)
         }));
         if let Some(refuses) = given.await.into_iter().flatten().next() {
-            return Err(UnavailableReason::NotTaken(refuses).into());
+            return Err(UnavailableReason::RootKeyNotAccepted(refuses).into());
         }
         let holders = others.iter().map(|member| member.node).chain([self.service.config.node]).collect();
-        Ok(Next { root: next, holders })
+        Ok(NextRootKey { root: next, holders })
     }
 
-    pub(super) async fn is_open_there(&self, node: NodeId) -> bool {
-        self.service.node_status(node).await.said.is_some_and(|said| said.seal() == PeerSeal::Open)
+    pub(super) async fn is_peer_open(&self, node: NodeId) -> bool {
+        self.service.query_node_status(node).await.report.is_some_and(|status| status.seal() == PeerSeal::Open)
     }
 
     /// Gives the new root key to nodes that were away and have sealed themselves. They accept it only if the same shares had opened them
     /// before.
-    pub(crate) async fn pass_on(self: Arc<Self>) {
-        let share_age = self.seal_history.lock().by();
-        self.hand_over(TransferReason::Missed, share_age, AWAY_MAX).await;
+    pub(crate) async fn send_root_to_nodes_that_missed_it(self: Arc<Self>) {
+        let share_age = self.seal_history.lock().opening_share_age();
+        self.send_root_to_all_members(TransferReason::MissedRoot, share_age, MISSED_ROOT_RETRY_WINDOW).await;
     }
 }
 

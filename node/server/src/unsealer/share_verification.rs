@@ -1,78 +1,94 @@
 //! Records which custodians have verified their share, and who has opened the cluster.
 
 use super::Unsealer;
-use crate::service::change::Replay;
+use crate::service::change::ReplayableResult;
 use crate::service::{ReadOptions, RequestContext};
 use claviger_core::custody::transcript::Transcript;
-use claviger_core::decide::{self, ProveShareRequest, Shares};
+use claviger_core::decide::{self, ProveShareRequest, ShareStatus};
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::policy::Cluster;
 use claviger_core::policy::action::{ListShares, ListTranscripts, ProveShare};
 use claviger_core::record::Version;
 use claviger_core::time::UnixMs;
 use claviger_env::{entropy, runtime};
-use claviger_ledger::Proof;
+use claviger_ledger::ClusterProof;
 use std::sync::Weak;
 use std::time::Duration;
 
 /// How long storing a transcript is retried, until there is a quorum and the host is open.
-const KEPT_WITHIN: Duration = Duration::from_secs(3_600);
-const NOTE_AGAIN: Duration = Duration::from_secs(1);
+const TRANSCRIPT_RETRY_WINDOW: Duration = Duration::from_secs(3_600);
+const TRANSCRIPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The shares, with what a custodian's tool verifies and signs.
-pub struct Shown {
+pub struct ShareListing {
     /// Who holds them, and when they were last verified.
-    pub shares: Shares,
+    pub shares: ShareStatus,
     /// The date, confirmed by cluster time.
     pub time: UnixMs,
     /// Proves the cluster config.
-    pub proof: Proof,
+    pub proof: ClusterProof,
 }
 
-impl Replay for Shares {
+impl ReplayableResult for ShareStatus {
     /// Verifying a share again is recorded again, so no answer is kept.
-    fn replay(_: &[u8]) -> Option<Self> {
+    fn from_stored_bytes(_: &[u8]) -> Option<Self> {
         None
     }
 }
 
 impl Unsealer {
     /// The holders of the present shares, and when each share was last verified.
-    pub async fn list_shares(&self, ctx: &RequestContext, (): ()) -> Result<Shown, Error> {
-        let reading = self.service.admitted::<ListShares>(ctx).await?;
-        let shares = decide::shares(&reading.view)?;
-        let time = decide::date(reading.view.revision().cluster_time, self.service.env.clock.now());
-        Ok(Shown { shares, time, proof: self.service.ledger.proof().ok_or(UnavailableReason::NotInitialized)? })
+    pub async fn list_shares(&self, ctx: &RequestContext, (): ()) -> Result<ShareListing, Error> {
+        let read_view = self.service.authorize_cluster_call::<ListShares>(ctx).await?;
+        let shares = decide::read_share_status(&read_view.ledger)?;
+        let time =
+            decide::clamp_display_time(read_view.ledger.applied_position().cluster_time, self.service.env.clock.now());
+        Ok(ShareListing {
+            shares,
+            time,
+            proof: self.service.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?,
+        })
     }
 
     /// Records a custodian's signature, made with their share, that they have it.
-    pub async fn prove_share(&self, ctx: &RequestContext, req: ProveShareRequest) -> Result<(Shares, Version), Error> {
+    pub async fn prove_share(
+        &self,
+        ctx: &RequestContext,
+        req: ProveShareRequest,
+    ) -> Result<(ShareStatus, Version), Error> {
         self.service
-            .change::<ProveShare, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
+            .commit_change::<ProveShare, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
                 decide::prove_share(txn_ctx, permit, &req, stamp, drbg)
             })
             .await
     }
 
     /// Each present share, and when it was last verified, as far as this node knows.
-    pub(crate) fn shares_proven(&self) -> Vec<(u8, Option<UnixMs>)> {
-        let Ok(Shares { custodians, proven, .. }) = decide::shares(&self.service.ledger.view()) else {
+    pub(crate) fn share_verification_times(&self) -> Vec<(u8, Option<UnixMs>)> {
+        let Ok(ShareStatus { custodians, proven, .. }) = decide::read_share_status(&self.service.ledger.view()) else {
             return Vec::new();
         };
-        custodians.holders.iter().map(|holder| (holder.index, proven.last(holder.index))).collect()
+        custodians.holders.iter().map(|holder| (holder.index, proven.last_proven_at(holder.index))).collect()
     }
 
     /// The stored transcripts of ceremonies, with the proof of the cluster config.
-    pub async fn list_transcripts(&self, ctx: &RequestContext, (): ()) -> Result<(Vec<Transcript>, Proof), Error> {
-        let reading = self.service.admitted::<ListTranscripts>(ctx).await?;
-        Ok((decide::transcripts(&reading.view), self.service.ledger.proof().ok_or(UnavailableReason::NotInitialized)?))
+    pub async fn list_transcripts(
+        &self,
+        ctx: &RequestContext,
+        (): (),
+    ) -> Result<(Vec<Transcript>, ClusterProof), Error> {
+        let read_view = self.service.authorize_cluster_call::<ListTranscripts>(ctx).await?;
+        Ok((
+            decide::read_transcripts(&read_view.ledger),
+            self.service.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?,
+        ))
     }
 
     /// Stores the transcript of a ceremony. This may have to wait for a quorum.
-    pub(crate) async fn keep_transcript(unsealer: Weak<Self>, opening: Transcript) {
-        let until = runtime::now() + KEPT_WITHIN;
+    pub(crate) async fn store_transcript_with_retries(unsealer: Weak<Self>, opening: Transcript) {
+        let until = runtime::now() + TRANSCRIPT_RETRY_WINDOW;
         while let Some(me) = unsealer.upgrade() {
-            match me.noted(&opening).await {
+            match me.try_store_transcript(&opening).await {
                 Ok(true) => return,
                 // A concurrent change came first, such as another share verification.
                 Ok(false) => continue,
@@ -86,20 +102,20 @@ impl Unsealer {
                 Err(why) => tracing::debug!(%why, ceremony = %opening.id(), "the transcript of an opening waits"),
             }
             drop(me);
-            runtime::sleep(NOTE_AGAIN).await;
+            runtime::sleep(TRANSCRIPT_RETRY_DELAY).await;
         }
     }
 
-    async fn noted(&self, opening: &Transcript) -> Result<bool, Error> {
+    async fn try_store_transcript(&self, opening: &Transcript) -> Result<bool, Error> {
         self.service.compare_clocks().await;
-        let reading = self.service.reading(ReadOptions::default()).await?;
+        let read_view = self.service.await_read_view(ReadOptions::default()).await?;
         let txn = {
-            let txn_ctx = reading.opened()?.txn_ctx(&reading.view, self.service.env.clock.now());
-            decide::note_opening(&txn_ctx, opening, &mut entropy::drbg(&*self.service.env.entropy))?
+            let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
+            decide::store_transcript(&txn_ctx, opening, &mut entropy::new_drbg(&*self.service.env.entropy))?
         };
-        drop(reading);
+        drop(read_view);
         match txn {
-            Some(txn) => self.service.bookkeeping(txn).await,
+            Some(txn) => self.service.try_commit_internal(txn).await,
             None => Ok(true),
         }
     }

@@ -2,19 +2,19 @@
 
 use super::Unsealer;
 use crate::service::RequestContext;
-use claviger_core::custody::ceremony::Progress;
+use claviger_core::custody::ceremony::CeremonyProgress;
 use claviger_core::error::{Error, UnavailableReason};
-use claviger_core::member_list::Holder;
+use claviger_core::member_list::ShareHolder;
 use claviger_core::name::Segment;
 use claviger_core::policy::action::{GetCeremony, GetSealStatus};
-use claviger_core::policy::{Cluster, SealView};
-use claviger_ledger::Status;
+use claviger_core::policy::{Cluster, NodeSealState};
+use claviger_ledger::LedgerStatus;
 
 /// The seal status, as far as the asked node knows it.
 pub struct SealStatus {
     /// Raft status and node id.
-    pub own: Status,
-    pub seal: SealView,
+    pub raft_status: LedgerStatus,
+    pub seal: NodeSealState,
     /// Why the node cannot answer calls that use keys.
     pub health: Result<(), UnavailableReason>,
     /// From the newest cluster config; 0 before the initialization.
@@ -26,17 +26,17 @@ pub struct SealStatus {
     /// The epoch of the present shares.
     pub share_epoch: u32,
     /// The public details of the caller's own share.
-    pub held: Option<Holder>,
+    pub callers_share: Option<ShareHolder>,
     pub cluster: Segment,
     pub region: Segment,
     /// "custodians" or "static".
     pub slot_kind: &'static str,
     /// The ceremony that this node hosts.
-    pub ceremony: Option<Progress>,
+    pub ceremony: Option<CeremonyProgress>,
     /// Result of the HSM's last probe; none without an HSM.
     pub hsm_up: Option<bool>,
     /// Why the node does not open on its own.
-    pub stays_sealed: String,
+    pub sealed_reason: String,
     /// True if the node only rehearses a restore.
     pub rehearsal: bool,
     pub version: &'static str,
@@ -47,28 +47,30 @@ impl Unsealer {
     /// Needs no quorum.
     pub async fn get_seal_status(&self, ctx: &RequestContext, (): ()) -> Result<SealStatus, Error> {
         let view = self.service.ledger.view();
-        let opened = self.service.seal.opened().ok();
+        let opened = self.service.seal.unsealed_keys().ok();
         let caller = ctx.caller()?;
-        let _leave = self.service.authorizer.authorise::<GetSealStatus>(caller, Cluster, &view, opened.as_deref())?;
+        let _permit = self.service.authorizer.authorize::<GetSealStatus>(caller, Cluster, &view, opened.as_deref())?;
         // The list of present and missing custodians would tell a thief whom to target next.
-        let sees = self.service.authorizer.authorise::<GetCeremony>(caller, Cluster, &view, opened.as_deref()).is_ok();
+        let may_see_ceremony =
+            self.service.authorizer.authorize::<GetCeremony>(caller, Cluster, &view, opened.as_deref()).is_ok();
         let custodians = self.service.custodians(&view);
-        let head = view.head().map(|link| &link.header);
+        let config = view.newest_config().map(|signed_config| &signed_config.config);
         Ok(SealStatus {
-            own: self.service.ledger.status(),
-            seal: self.service.seal.view(&view),
+            raft_status: self.service.ledger.status(),
+            seal: self.service.seal.state_for_policy(&view),
             health: self.service.check_health(),
-            generation: head.map_or(0, |h| h.generation),
-            seal_epoch: head.map_or(0, |h| h.seal_epoch),
+            generation: config.map_or(0, |h| h.generation),
+            seal_epoch: config.map_or(0, |h| h.seal_epoch),
             shares: custodians.as_ref().map(|c| (c.threshold, c.holders.len().try_into().unwrap_or(u8::MAX))),
             share_epoch: custodians.as_ref().map_or(0, |c| c.epoch),
-            held: custodians.and_then(|c| c.holders.into_iter().find(|h| h.keys.identity == *caller.identity())),
+            callers_share: custodians
+                .and_then(|c| c.holders.into_iter().find(|h| h.keys.identity == *caller.identity())),
             cluster: self.service.config.cluster.clone(),
             region: self.service.config.region.clone(),
-            slot_kind: self.service.config.unseal.word(),
-            ceremony: self.hosted_progress().filter(|_| sees),
+            slot_kind: self.service.config.unseal.as_str(),
+            ceremony: self.hosted_ceremony_progress().filter(|_| may_see_ceremony),
             hsm_up: self.auto_unseal.hsm_up(),
-            stays_sealed: if opened.is_some() { String::new() } else { self.auto_unseal.said() },
+            sealed_reason: if opened.is_some() { String::new() } else { self.auto_unseal.blocked_reason() },
             rehearsal: self.service.ledger.is_rehearsal(),
             version: self.service.config.version,
             commit: self.service.config.commit,

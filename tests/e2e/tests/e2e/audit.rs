@@ -1,7 +1,7 @@
 //! The audit log of a real node: on a disk that fills up, and while other programs remove its files.
 
-use claviger_harness::book::{book_files, verify_with};
-use claviger_harness::development::{Banner, banner, start};
+use claviger_harness::audit_log::{audit_log_files, verify_audit_log_in};
+use claviger_harness::dev_node::{DevBanner, start_dev, wait_for_banner};
 use claviger_harness::disk::SmallDisk;
 use claviger_harness::folder::Folder;
 use claviger_harness::process::LOOK_EVERY;
@@ -12,70 +12,72 @@ use std::time::{Duration, Instant};
 const WITHIN: Duration = Duration::from_secs(20);
 
 /// Polls until `condition` is true. Panics after `WITHIN`.
-fn until(what: &str, mut so: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
-    while !so() {
+    while !condition() {
         assert!(started.elapsed() < WITHIN, "timed out waiting until {what}");
         std::thread::sleep(LOOK_EVERY);
     }
 }
 
 /// Tries one encryption. Returns its error message, or `None` if it succeeds.
-fn refused(program: &Tool) -> Option<String> {
-    let ran = program.run_with(&["--deadline-ms", "1000", "encrypt", "--key", "k"], b"hello").unwrap();
-    (ran.code != 0).then_some(ran.stderr)
+fn encrypt_error(program: &Tool) -> Option<String> {
+    let result = program.run_with_input(&["--deadline-ms", "1000", "encrypt", "--key", "k"], b"hello").unwrap();
+    (result.code != 0).then_some(result.stderr)
 }
 
 /// Verifies the audit log of a development node, and returns its number of records.
-fn pages(tool: &Tool, home: &Path) -> u64 {
-    verify_with(tool, &home.join("tls/peer.pem"), &home.join("data")).unwrap()
+fn count_audit_records(tool: &Tool, home: &Path) -> u64 {
+    verify_audit_log_in(tool, &home.join("tls/peer.pem"), &home.join("data")).unwrap()
 }
 
-fn log(path: &Path) -> String {
+fn read_log(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
 #[test]
-fn a_full_disk_stops_calls_only_until_there_is_room() {
+fn full_audit_disk_refuses_calls_until_space_is_freed() {
     let folder = Folder::new("audit-full").unwrap();
     // If this process may not mount, the server's own tests cover this case with an in-memory disk.
     let Some(disk) = SmallDisk::mount(&folder, 48).unwrap() else { return };
     let home = disk.path().join("dev");
-    let mut process = start(&folder, &home).unwrap();
-    let Banner { administrator, program, .. } = banner(&folder, &mut process).unwrap();
+    let mut process = start_dev(&folder, &home).unwrap();
+    let DevBanner { administrator, program, .. } = wait_for_banner(&folder, &mut process).unwrap();
     administrator.must(&["key", "create", "k"]).unwrap();
     disk.fill().unwrap();
-    let mut why = String::new();
-    until("a call is refused", || refused(&program).inspect(|said| why = said.clone()).is_some());
-    assert!(why.contains("the audit book cannot be written"), "{why}");
-    disk.free().unwrap();
-    until("calls are answered again", || refused(&program).is_none());
+    let mut message = String::new();
+    wait_until("a call is refused", || encrypt_error(&program).inspect(|output| message = output.clone()).is_some());
+    assert!(message.contains("the audit book cannot be written"), "{message}");
+    disk.free_space().unwrap();
+    wait_until("calls are answered again", || encrypt_error(&program).is_none());
 
-    let said = log(process.log());
-    assert_eq!(said.matches("make room on the disk").count(), 1, "{said}");
-    assert_eq!(said.matches("the audit book can be written again").count(), 1, "{said}");
+    let log = read_log(process.log());
+    assert_eq!(log.matches("make room on the disk").count(), 1, "{log}");
+    assert_eq!(log.matches("the audit book can be written again").count(), 1, "{log}");
     assert!(process.stop(WITHIN).unwrap().success());
-    assert!(pages(&program, &home) > 2);
+    assert!(count_audit_records(&program, &home) > 2);
 }
 
 #[test]
-fn an_audit_file_that_is_removed_is_written_again() {
+fn node_rewrites_an_audit_file_that_was_removed() {
     let folder = Folder::new("audit-removed").unwrap();
     let home = folder.join("dev");
-    let mut process = start(&folder, &home).unwrap();
-    let Banner { administrator, program, .. } = banner(&folder, &mut process).unwrap();
+    let mut process = start_dev(&folder, &home).unwrap();
+    let DevBanner { administrator, program, .. } = wait_for_banner(&folder, &mut process).unwrap();
     administrator.must(&["key", "create", "k"]).unwrap();
-    assert_eq!(refused(&program), None);
-    let newest = book_files(&home.join("data")).unwrap().pop().unwrap();
+    assert_eq!(encrypt_error(&program), None);
+    let newest = audit_log_files(&home.join("data")).unwrap().pop().unwrap();
     std::fs::remove_file(&newest).unwrap();
-    assert_eq!(refused(&program), None);
-    until("the log reports the removal", || log(process.log()).contains("was removed while this node writes it"));
-    assert_eq!(refused(&program), None);
+    assert_eq!(encrypt_error(&program), None);
+    wait_until("the log reports the removal", || {
+        read_log(process.log()).contains("was removed while this node writes it")
+    });
+    assert_eq!(encrypt_error(&program), None);
 
     assert!(process.stop(WITHIN).unwrap().success());
-    assert!(pages(&program, &home) > 3);
+    assert!(count_audit_records(&program, &home) > 3);
     std::fs::remove_file(process.log()).unwrap();
-    let mut again = start(&folder, &home).unwrap();
-    banner(&folder, &mut again).unwrap();
+    let mut again = start_dev(&folder, &home).unwrap();
+    wait_for_banner(&folder, &mut again).unwrap();
     again.kill().unwrap();
 }

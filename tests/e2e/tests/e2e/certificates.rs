@@ -1,10 +1,10 @@
 //! Certificates of running nodes and their callers: replaced by mistake, issued by a removed authority, or close to
 //! expiry.
 
-use claviger_harness::cluster::{Cluster, SETTLED_WITHIN};
-use claviger_harness::metrics::metric;
-use claviger_harness::pki::{Authority, path, uri};
-use claviger_harness::stage::{WITNESS, alone, create, valid_calls};
+use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN};
+use claviger_harness::fixture::{TEST_KEY, check_round_trip, ensure_key, run_test};
+use claviger_harness::metrics::read_metric;
+use claviger_harness::pki::{CertificateAuthority, identity_uri, path};
 use claviger_harness::tool::binary;
 use claviger_harness::{attempts, forge, load};
 use claviger_proto::v1::EncryptRequest;
@@ -13,12 +13,12 @@ use std::process::Command;
 use std::time::Duration;
 
 #[test]
-fn a_replaced_key_is_named_while_the_node_runs_and_the_old_key_brings_it_back() {
-    alone(async {
-        let mut cluster = Cluster::start_open(1, "other-key").await.unwrap();
-        create(&cluster, WITNESS).await.unwrap();
-        let (tool, config) = (cluster.tool(&cluster.operator), cluster.node(1).unwrap().config());
-        let (peers, node) = (cluster.folder.join("ca-peers"), uri("node", "1"));
+fn node_reports_a_replaced_private_key_and_starts_again_with_the_old_one() {
+    run_test(async {
+        let mut cluster = ProcessCluster::start_open(1, "other-key").await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
+        let (tool, config) = (cluster.tool(&cluster.operator), cluster.node(1).unwrap().config_path());
+        let (peers, node) = (cluster.folder.join("ca-peers"), identity_uri("node", "1"));
         let prefix = peers.join("node-1");
         let issue = ["cert", "issue", "--ca", path(&peers), "--out", path(&prefix), "--uri", &node, "--force"];
         let check =
@@ -27,10 +27,10 @@ fn a_replaced_key_is_named_while_the_node_runs_and_the_old_key_brings_it_back() 
         assert!(check().status.success());
 
         tool.must(&[&issue[..], &["--new-key"]].concat()).unwrap();
-        let (checked, why) = (check(), "is not the key of this data folder");
+        let (checked, expected) = (check(), "is not the key of this data folder");
         assert_eq!(checked.status.code(), Some(1));
-        assert!(String::from_utf8_lossy(&checked.stderr).contains(&format!("node-1.key {why}")), "{checked:?}");
-        cluster.settled("reporting the failed reload", |nodes| nodes[0].reload_failed).await.unwrap();
+        assert!(String::from_utf8_lossy(&checked.stderr).contains(&format!("node-1.key {expected}")), "{checked:?}");
+        cluster.wait_for_nodes("reporting the failed reload", |nodes| nodes[0].reload_failed).await.unwrap();
         let status = tool.must(&["operator", "status"]).unwrap().text();
         assert!(status.contains("node 1 cannot use its new certificate files"), "{status}");
 
@@ -39,64 +39,65 @@ fn a_replaced_key_is_named_while_the_node_runs_and_the_old_key_brings_it_back() 
         node.kill().unwrap();
         for starts in 1..=2 {
             node.start(&cluster.folder).unwrap();
-            let (status, said) = node.wait_end(SETTLED_WITHIN).unwrap();
-            assert_eq!((status, said.matches(why).count()), (3, starts), "{said}");
+            let (status, log) = node.wait_for_exit(SETTLED_WITHIN).unwrap();
+            assert_eq!((status, log.matches(expected).count()), (3, starts), "{log}");
             fs::remove_file(node.settings.data.join("node.pub")).ok();
         }
         for end in ["key", "crt"] {
             fs::rename(peers.join(format!("node-1.{end}.old-1")), peers.join(format!("node-1.{end}"))).unwrap();
         }
-        cluster.restart(1).await.unwrap();
+        cluster.restart_node(1).await.unwrap();
         cluster.open().await.unwrap();
-        valid_calls(&cluster).await.unwrap();
+        check_round_trip(&cluster).await.unwrap();
     });
 }
 
 #[test]
-fn open_connections_of_a_removed_authority_end_and_others_go_on() {
-    alone(async {
-        let cluster = Cluster::start_open(1, "removed-authority").await.unwrap();
-        create(&cluster, WITNESS).await.unwrap();
-        let other = Authority::create(&cluster.tool(&cluster.operator), cluster.folder.join("ca-other")).unwrap();
-        let (trusted, node) = (cluster.callers.cert(), cluster.node(1).unwrap());
+fn removing_an_authority_closes_only_its_callers_connections() {
+    run_test(async {
+        let cluster = ProcessCluster::start_open(1, "removed-authority").await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
+        let other =
+            CertificateAuthority::create(&cluster.tool(&cluster.operator), cluster.folder.join("ca-other")).unwrap();
+        let (trusted, node) = (cluster.callers.cert_path(), cluster.node(1).unwrap());
         let ours = fs::read(&trusted).unwrap();
-        fs::write(&trusted, [ours.clone(), fs::read(other.cert()).unwrap()].concat()).unwrap();
-        node.reload().await.unwrap();
-        let leaving = cluster.line(1, &other.issue("service", "billing").unwrap()).await.unwrap();
-        let staying = cluster.line(1, &cluster.service).await.unwrap();
-        let ask = EncryptRequest { name: WITNESS.into(), ..Default::default() };
-        leaving.crypto().encrypt(ask.clone()).await.unwrap();
-        staying.crypto().encrypt(ask.clone()).await.unwrap();
+        fs::write(&trusted, [ours.clone(), fs::read(other.cert_path()).unwrap()].concat()).unwrap();
+        node.reload_certificates().await.unwrap();
+        let leaving = cluster.connect(1, &other.issue("service", "billing").unwrap()).await.unwrap();
+        let staying = cluster.connect(1, &cluster.service).await.unwrap();
+        let request = EncryptRequest { name: TEST_KEY.into(), ..Default::default() };
+        leaving.crypto().encrypt(request.clone()).await.unwrap();
+        staying.crypto().encrypt(request.clone()).await.unwrap();
 
         fs::write(&trusted, ours).unwrap();
-        node.reload().await.unwrap();
-        leaving.crypto().encrypt(ask.clone()).await.expect_err("its authority was removed");
-        staying.crypto().encrypt(ask).await.unwrap();
+        node.reload_certificates().await.unwrap();
+        leaving.crypto().encrypt(request.clone()).await.expect_err("its authority was removed");
+        staying.crypto().encrypt(request).await.unwrap();
     });
 }
 
 #[test]
 fn a_node_whose_authority_is_removed_is_no_longer_reached() {
-    alone(async {
-        let mut cluster = Cluster::prepare(3, "removed-peer-authority").unwrap();
+    run_test(async {
+        let mut cluster = ProcessCluster::prepare(3, "removed-peer-authority").unwrap();
         let tool = cluster.tool(&cluster.operator);
-        let other = Authority::create(&tool, cluster.folder.join("ca-other")).unwrap();
-        let (trusted, both) = (cluster.peers.cert(), cluster.folder.join("both.crt"));
+        let other = CertificateAuthority::create(&tool, cluster.folder.join("ca-other")).unwrap();
+        let (trusted, both) = (cluster.peers.cert_path(), cluster.folder.join("both.crt"));
         let ours = fs::read(&trusted).unwrap();
-        fs::write(&both, [ours.clone(), fs::read(other.cert()).unwrap()].concat()).unwrap();
+        fs::write(&both, [ours.clone(), fs::read(other.cert_path()).unwrap()].concat()).unwrap();
         fs::copy(&both, &trusted).unwrap();
         cluster.nodes[2].settings.peers = (both, other.issue("node", "3").unwrap());
         cluster.nodes[2].write_config().unwrap();
         cluster.start_nodes().await.unwrap();
-        cluster.init().unwrap();
+        cluster.initialize().unwrap();
         cluster.open().await.unwrap();
-        cluster.give_roles().await.unwrap();
-        create(&cluster, WITNESS).await.unwrap();
-        valid_calls(&cluster).await.unwrap();
+        cluster.grant_default_roles().await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
+        check_round_trip(&cluster).await.unwrap();
 
         fs::write(&trusted, ours).unwrap();
         for node in &cluster.nodes[..2] {
-            node.reload().await.unwrap();
+            node.reload_certificates().await.unwrap();
         }
         assert!(!cluster.status_at(1).await.unwrap().nodes[2].reachable, "node 1 still calls node 3");
         assert!(!cluster.status_at(3).await.unwrap().nodes[0].reachable, "node 1 still answers node 3");
@@ -104,27 +105,27 @@ fn a_node_whose_authority_is_removed_is_no_longer_reached() {
 }
 
 #[test]
-fn a_certificate_near_its_end_is_counted_logged_once_and_told_to_its_owner() {
-    alone(async {
-        let cluster = Cluster::start_open(1, "expiring").await.unwrap();
+fn expiring_certificate_is_counted_logged_once_and_reported_to_its_owner() {
+    run_test(async {
+        let cluster = ProcessCluster::start_open(1, "expiring").await.unwrap();
         let counted =
-            || metric(&cluster, 1, "claviger_handshakes_expiring_total{listener=\"clients\"}").unwrap().unwrap();
+            || read_metric(&cluster, 1, "claviger_handshakes_expiring_total{listener=\"clients\"}").unwrap().unwrap();
         assert_eq!(cluster.tool(&cluster.service).must(&["whoami"]).unwrap().stderr, "");
         assert_eq!(counted(), 0.0);
-        let owner = uri("service", "billing");
-        let late = forge::near_its_end(&cluster.callers, &owner, cluster.folder.path(), "late").unwrap();
+        let owner = identity_uri("service", "billing");
+        let expiring = forge::issue_expiring_soon(&cluster.callers, &owner, cluster.folder.path(), "late").unwrap();
         for _ in 0..2 {
-            let warning = cluster.tool(&late).must(&["whoami"]).unwrap().stderr;
+            let warning = cluster.tool(&expiring).must(&["whoami"]).unwrap().stderr;
             assert_eq!(warning.matches("late.crt expires at ").count(), 1, "{warning}");
         }
         assert!(counted() >= 2.0);
-        cluster.node(1).unwrap().comes_to_log("expires soon", 1).await.unwrap();
-        let log = cluster.node(1).unwrap().log().unwrap();
+        cluster.node(1).unwrap().wait_for_log("expires soon", 1).await.unwrap();
+        let log = cluster.node(1).unwrap().read_log().unwrap();
         let lines: Vec<&str> = log.lines().filter(|line| line.contains("expires soon")).collect();
         assert!(lines.len() == 1 && lines[0].contains(&owner), "{lines:?}");
 
-        let tool = cluster.tool(&late);
-        tool.must(&["cert", "renew", path(&late.cert), "--ca", path(&cluster.folder.join("ca-callers"))]).unwrap();
+        let tool = cluster.tool(&expiring);
+        tool.must(&["cert", "renew", path(&expiring.cert), "--ca", path(&cluster.folder.join("ca-callers"))]).unwrap();
         assert_eq!(tool.must(&["whoami"]).unwrap().stderr, "");
     });
 }
@@ -132,33 +133,39 @@ fn a_certificate_near_its_end_is_counted_logged_once_and_told_to_its_owner() {
 /// A caller presents its certificate only on a new connection, so the counter of expiring certificates counts
 /// connections here.
 #[test]
-fn callers_connect_again_after_the_connection_age_and_lose_no_call() {
-    alone(async {
+fn callers_reconnect_after_the_connection_age_and_lose_no_call() {
+    run_test(async {
         let age = [("CLAVIGERD_LIMITS_CONNECTION_AGE_SECONDS", "1")];
-        let cluster = Cluster::start_open_with(1, "connection-age", &age).await.unwrap();
-        create(&cluster, WITNESS).await.unwrap();
-        let late =
-            forge::near_its_end(&cluster.callers, &uri("service", "billing"), cluster.folder.path(), "late").unwrap();
-        let client = load::client(&cluster, &late).unwrap();
+        let cluster = ProcessCluster::start_open_with_env(1, "connection-age", &age).await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
+        let expiring = forge::issue_expiring_soon(
+            &cluster.callers,
+            &identity_uri("service", "billing"),
+            cluster.folder.path(),
+            "late",
+        )
+        .unwrap();
+        let client = load::new_client(&cluster, &expiring).unwrap();
         let mut stream = client.pipeline().await.unwrap();
         let journal = |name: &str| cluster.folder.join(name);
-        let creator = load::client(&cluster, &cluster.administrator).unwrap();
+        let creator = load::new_client(&cluster, &cluster.administrator).unwrap();
         let workers = [
-            load::keep_encrypting(client, WITNESS, &journal("encrypt")).unwrap(),
-            load::keep_creating(creator, "tenants/default/keys/made-", &journal("create")).unwrap(),
+            load::spawn_encrypt_worker(client, TEST_KEY, &journal("encrypt")).unwrap(),
+            load::spawn_create_key_worker(creator, "tenants/default/keys/made-", &journal("create")).unwrap(),
         ];
         let reconnected = async {
-            while metric(&cluster, 1, "claviger_handshakes_expiring_total{listener=\"clients\"}").unwrap().unwrap()
+            while read_metric(&cluster, 1, "claviger_handshakes_expiring_total{listener=\"clients\"}").unwrap().unwrap()
                 < 5.0
             {
-                workers[0].more(50).await.unwrap();
+                workers[0].wait_for_successes(50).await.unwrap();
             }
         };
         tokio::time::timeout(Duration::from_secs(60), reconnected).await.expect("the caller keeps its connection");
-        stream.asks.encrypt(1, WITNESS, b"on the first connection".to_vec(), &[]).await.unwrap();
+        stream.asks.encrypt(1, TEST_KEY, b"on the first connection".to_vec(), &[]).await.unwrap();
         stream.answers.next().await.unwrap().unwrap().outcome.unwrap();
         for worker in workers {
-            let failed = attempts::read(&worker.stop().await.unwrap()).unwrap().into_iter().find(|attempt| !attempt.ok);
+            let failed =
+                attempts::read_journal(&worker.stop().await.unwrap()).unwrap().into_iter().find(|attempt| !attempt.ok);
             assert_eq!(failed.map(|attempt| attempt.why), None);
         }
     });

@@ -1,32 +1,32 @@
 //! `claviger console` in headless Chromium, on real clusters.
 
-use claviger_harness::approval::number_of;
-use claviger_harness::browser::{Browser, ENTER, TAB, http, until};
+use claviger_harness::approval::parse_approval_id;
+use claviger_harness::browser::{Browser, ENTER, TAB, send_http_request, wait_until};
 use claviger_harness::folder::Folder;
-use claviger_harness::pki::{path, uri};
+use claviger_harness::pki::{identity_uri, path};
 use claviger_harness::process::Process;
-use claviger_harness::proxy::Proxy;
+use claviger_harness::proxy::MitmProxy;
 use claviger_harness::tool::{Tool, binary};
-use claviger_harness::{Cluster, ports};
+use claviger_harness::{ProcessCluster, ports};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::process::Command;
 
-struct Console {
+struct ConsoleProcess {
     process: Process,
     address: SocketAddrV4,
 }
 
-impl Console {
-    fn start(folder: &Folder, tool: &Tool) -> Console {
+impl ConsoleProcess {
+    fn start(folder: &Folder, tool: &Tool) -> ConsoleProcess {
         let (address, mut command) = (ports::free().unwrap(), Command::new(binary("claviger").unwrap()));
-        tool.surround(command.args(["console", "--port", &address.port().to_string()]));
-        let console = Console {
+        tool.apply_env(command.args(["console", "--port", &address.port().to_string()]));
+        let console = ConsoleProcess {
             process: Process::start(folder, &format!("console-{}", address.port()), &mut command).unwrap(),
             address,
         };
-        until("the console prints its address", || console.url().is_some()).unwrap();
+        wait_until("the console prints its address", || console.url().is_some()).unwrap();
         console
     }
 
@@ -36,34 +36,34 @@ impl Console {
         printed.lines().rfind(|line| line.starts_with("http://")).map(str::to_owned)
     }
 
-    fn browser(&self, folder: &Folder, scripts: bool) -> Browser {
+    fn open_browser(&self, folder: &Folder, scripts: bool) -> Browser {
         let browser = Browser::start(folder, scripts).unwrap();
         browser.open(&self.url().unwrap()).unwrap();
         browser
     }
 }
 
-fn must(tool: &Tool, line: &str) -> String {
-    tool.must(&line.split(' ').collect::<Vec<_>>()).unwrap().text()
+fn run_ok(tool: &Tool, command_line: &str) -> String {
+    tool.must(&command_line.split(' ').collect::<Vec<_>>()).unwrap().text()
 }
 
 /// Follows a link or presses a button by keyboard, and checks that the new page contains `expected`. Returns its text.
 #[track_caller]
-fn follow(browser: &Browser, name: &str, words: &str) -> String {
+fn follow_link(browser: &Browser, name: &str, expected: &str) -> String {
     browser.evaluate("document.body.dataset.left = 1").unwrap();
     browser.tab_to(name).unwrap();
-    browser.press(ENTER).unwrap();
+    browser.press_keys(ENTER).unwrap();
     let is_new = "document.readyState == 'complete' && !document.body.dataset.left";
-    until("another page", || browser.evaluate(is_new).is_ok_and(|new| new == true)).unwrap();
-    let text = browser.text().unwrap();
-    assert!(text.contains(words), "no {words:?} in:\n{text}");
-    check_structure(browser);
+    wait_until("another page", || browser.evaluate(is_new).is_ok_and(|new| new == true)).unwrap();
+    let text = browser.page_text().unwrap();
+    assert!(text.contains(expected), "no {expected:?} in:\n{text}");
+    assert_accessible(browser);
     text
 }
 
 /// Checks what a person with a screen reader needs: landmarks, headings in order, real tables, and names for everything that takes the focus.
 #[track_caller]
-fn check_structure(browser: &Browser) {
+fn assert_accessible(browser: &Browser) {
     let tree = browser.accessibility_tree().unwrap();
     let count = |role: &str| tree.iter().filter(|(found, _)| found == role).count();
     assert_eq!((count("main"), count("navigation"), count("LayoutTable")), (1, 1, 0));
@@ -80,25 +80,25 @@ fn check_structure(browser: &Browser) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_ceremony_is_followed_while_the_cluster_is_sealed() {
-    let cluster = Cluster::start(3, "console-ceremony").await.unwrap();
-    cluster.init().unwrap();
-    let console = Console::start(&cluster.folder, &cluster.tool(&cluster.custodians[4].credentials));
-    let browser = console.browser(&cluster.folder, true);
-    assert!(browser.shows("0 of 3 nodes open, 3 sealed.").unwrap().contains("No ceremony runs"));
+async fn console_shows_ceremony_progress_while_the_cluster_is_sealed() {
+    let cluster = ProcessCluster::start(3, "console-ceremony").await.unwrap();
+    cluster.initialize().unwrap();
+    let console = ConsoleProcess::start(&cluster.folder, &cluster.tool(&cluster.custodians[4].credentials));
+    let browser = console.open_browser(&cluster.folder, true);
+    assert!(browser.wait_for_text("0 of 3 nodes open, 3 sealed.").unwrap().contains("No ceremony runs"));
     let ada = &cluster.custodians[0];
-    ada.offer(cluster.node(1).unwrap().address(), &cluster.share(ada)).unwrap();
-    let text = browser.shows("Ceremony: 1 of 3 shares.").unwrap();
+    ada.offer_share(cluster.node(1).unwrap().address(), &cluster.share_path(ada)).unwrap();
+    let text = browser.wait_for_text("Ceremony: 1 of 3 shares.").unwrap();
     assert!(text.contains("custodian/ada\thas come") && text.contains("custodian/ben\tmissing"), "{text}");
-    check_structure(&browser);
+    assert_accessible(&browser);
     cluster.open().await.unwrap();
-    browser.shows("3 of 3 nodes open, 0 sealed.").unwrap();
+    browser.wait_for_text("3 of 3 nodes open, 0 sealed.").unwrap();
     assert_eq!(
         browser.evaluate("document.querySelector('[role=status]').textContent").unwrap(),
         "3 of 3 nodes open, 0 sealed."
     );
-    follow(&browser, "Ceremonies", "ada, ben, cleo");
-    let text = follow(&browser, "Access", "No call waits.");
+    follow_link(&browser, "Ceremonies", "ada, ben, cleo");
+    let text = follow_link(&browser, "Access", "No call waits.");
     assert!(
         text.contains("custodian/eve may not call ListRoles"),
         "the node checks the role of the console's owner: {text}"
@@ -107,83 +107,86 @@ async fn a_ceremony_is_followed_while_the_cluster_is_sealed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
-    let mut cluster = Cluster::start_open(3, "console-pages").await.unwrap();
+    let mut cluster = ProcessCluster::start_open(3, "console-pages").await.unwrap();
     let (root, service) = (cluster.tool(&cluster.administrator), cluster.tool(&cluster.service));
     for line in [
         "key create invoices",
         "key create tenants/acme/keys/orders",
         "approval policy --approvals 2 --operation RotateRoot",
     ] {
-        must(&root, line);
+        run_ok(&root, line);
     }
-    let sealed = service.run_with(&["encrypt", "--key", "invoices"], b"x").unwrap().stdout;
-    assert_eq!(service.run_with(&["decrypt", "--key", "invoices"], &sealed).unwrap().stdout, b"x");
-    let number = number_of(&root.run(&["operator", "rotate-root"]).unwrap()).unwrap();
+    let sealed = service.run_with_input(&["encrypt", "--key", "invoices"], b"x").unwrap().stdout;
+    assert_eq!(service.run_with_input(&["decrypt", "--key", "invoices"], &sealed).unwrap().stdout, b"x");
+    let number = parse_approval_id(&root.run(&["operator", "rotate-root"]).unwrap()).unwrap();
     // An administrator, who could change everything, under a name that makes no other call.
-    let viewer = uri("operator", "viewer");
-    must(&root, &format!("role grant {viewer} administrator"));
-    let console = Console::start(&cluster.folder, &cluster.tool(&cluster.callers.issue("operator", "viewer").unwrap()));
-    let browser = console.browser(&cluster.folder, false);
-    browser.shows("3 of 3 nodes open").unwrap();
-    check_structure(&browser);
+    let viewer = identity_uri("operator", "viewer");
+    run_ok(&root, &format!("role grant {viewer} administrator"));
+    let console =
+        ConsoleProcess::start(&cluster.folder, &cluster.tool(&cluster.callers.issue("operator", "viewer").unwrap()));
+    let browser = console.open_browser(&cluster.folder, false);
+    browser.wait_for_text("3 of 3 nodes open").unwrap();
+    assert_accessible(&browser);
     assert_eq!(browser.evaluate("matchMedia('(scripting: none)').matches").unwrap(), true);
-    browser.press(&format!("{TAB}{ENTER}")).unwrap();
+    browser.press_keys(&format!("{TAB}{ENTER}")).unwrap();
     assert_eq!(
         browser.evaluate("document.activeElement.tagName").unwrap(),
         "MAIN",
         "the first link skips to the content"
     );
 
-    follow(&browser, "Ceremonies", "Any 3 of these open the cluster");
-    follow(&browser, "Keys", "invoices\tenabled\taes_256_gcm");
-    follow(&browser, "acme", "orders");
+    follow_link(&browser, "Ceremonies", "Any 3 of these open the cluster");
+    follow_link(&browser, "Keys", "invoices\tenabled\taes_256_gcm");
+    follow_link(&browser, "acme", "orders");
     browser.tab_to("Tenant").unwrap();
-    browser.press("default").unwrap();
-    follow(&browser, "Show keys", "Tenant default");
-    let text = follow(&browser, "invoices", "service/billing\tencrypt,decrypt");
+    browser.press_keys("default").unwrap();
+    follow_link(&browser, "Show keys", "Tenant default");
+    let text = follow_link(&browser, "invoices", "service/billing\tencrypt,decrypt");
     let disable = text.lines().find(|line| line.starts_with("claviger key disable")).unwrap().to_owned();
-    follow(&browser, "Calls about this key in the last 7 days", "CreateKey");
+    follow_link(&browser, "Calls about this key in the last 7 days", "CreateKey");
     browser.tab_to("Call (decrypt, RotateKey, …)").unwrap();
-    browser.press("decrypt").unwrap();
-    assert!(!follow(&browser, "Search", "1 record, oldest first").contains("CreateKey"));
+    browser.press_keys("decrypt").unwrap();
+    assert!(!follow_link(&browser, "Search", "1 record, oldest first").contains("CreateKey"));
     browser.tab_to("Until").unwrap();
-    browser.press("soon").unwrap();
-    follow(&browser, "Search", "\"soon\" is not a time");
-    follow(&browser, "Access", &format!("claviger approval sign {number}"));
-    follow(&browser, "Report", "On a busy cluster");
-    follow(&browser, "Make the report", "2 approvals of each call of RotateRoot");
+    browser.press_keys("soon").unwrap();
+    follow_link(&browser, "Search", "\"soon\" is not a time");
+    follow_link(&browser, "Access", &format!("claviger approval sign {number}"));
+    follow_link(&browser, "Report", "On a busy cluster");
+    follow_link(&browser, "Make the report", "2 approvals of each call of RotateRoot");
 
-    let calls = must(&root, &format!("audit search --caller {viewer} --output csv"));
+    let calls = run_ok(&root, &format!("audit search --caller {viewer} --output csv"));
     let calls: BTreeSet<&str> = calls.lines().skip(1).filter_map(|line| line.split(',').nth(3)).collect();
     assert!(
         calls.len() > 10
             && calls.iter().all(|call| call.starts_with("Get") || call.starts_with("List") || *call == "TailAudit"),
         "{calls:?}"
     );
-    must(&root, disable.strip_prefix("claviger ").unwrap());
+    run_ok(&root, disable.strip_prefix("claviger ").unwrap());
     cluster.node_mut(3).unwrap().kill().unwrap();
-    follow(&browser, "Keys", "invoices\tdisabled");
-    follow(&browser, "Audit log", "Every field is optional");
-    follow(&browser, "Search", "records of node 3 are missing");
-    follow(&browser, "Cluster", "2 of 3 nodes open");
+    follow_link(&browser, "Keys", "invoices\tdisabled");
+    follow_link(&browser, "Audit log", "Every field is optional");
+    follow_link(&browser, "Search", "records of node 3 are missing");
+    follow_link(&browser, "Cluster", "2 of 3 nodes open");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn html_in_names_stays_text_and_strangers_get_nothing() {
+async fn console_escapes_html_and_refuses_requests_without_a_session() {
     const HTML: &str = "\"><img src=x onerror=alert(1)>';<b>";
-    let cluster = Cluster::start_open(1, "console-html").await.unwrap();
+    let cluster = ProcessCluster::start_open(1, "console-html").await.unwrap();
     let (root, name) = (cluster.tool(&cluster.administrator), "x".repeat(HTML.len()));
-    must(&root, &format!("key create {name} --label note={name}"));
-    must(&root, &format!("role grant {} {name}=decrypt", uri("service", &name)));
-    must(&root, "approval policy --approvals 2 --operation UpdateKey");
-    number_of(&root.run(&["key", "update", &name, "--no-labels"]).unwrap()).unwrap();
-    let liar = Proxy::before(cluster.node(1).unwrap().address(), &cluster.callers, &cluster.auditor).await.unwrap();
-    liar.replace(&name, HTML);
-    let auditor = cluster.tool(&cluster.auditor).with("CLAVIGER_ADDR", liar.address.to_string());
-    let console = Console::start(&cluster.folder, &auditor);
+    run_ok(&root, &format!("key create {name} --label note={name}"));
+    run_ok(&root, &format!("role grant {} {name}=decrypt", identity_uri("service", &name)));
+    run_ok(&root, "approval policy --approvals 2 --operation UpdateKey");
+    parse_approval_id(&root.run(&["key", "update", &name, "--no-labels"]).unwrap()).unwrap();
+    let proxy = MitmProxy::start(cluster.node(1).unwrap().address(), &cluster.callers, &cluster.auditor).await.unwrap();
+    proxy.replace_in_responses(&name, HTML);
+    let auditor = cluster.tool(&cluster.auditor).with("CLAVIGER_ADDR", proxy.address.to_string());
+    let console = ConsoleProcess::start(&cluster.folder, &auditor);
 
     let first = console.url().unwrap();
-    let get = |path: &str, more: &str| http(console.address, &format!("GET {path} HTTP/1.1\r\n{more}"), "").unwrap().0;
+    let get = |path: &str, more: &str| {
+        send_http_request(console.address, &format!("GET {path} HTTP/1.1\r\n{more}"), "").unwrap().0
+    };
     let (login, local) = (&first[first.find("/login/").unwrap()..], "Host: 127.0.0.1");
     assert!(get(login, "Host: rebound.example").starts_with("HTTP/1.1 403"));
     let begun = get(login, local);
@@ -200,28 +203,31 @@ async fn html_in_names_stays_text_and_strangers_get_nothing() {
     ] {
         assert!(get(path, &headers).starts_with("HTTP/1.1 403"), "{path} {headers}");
     }
-    let posted = http(console.address, &format!("POST {home} HTTP/1.1\r\n{local}\r\nCookie: {cookie}"), "").unwrap().0;
+    let posted =
+        send_http_request(console.address, &format!("POST {home} HTTP/1.1\r\n{local}\r\nCookie: {cookie}"), "")
+            .unwrap()
+            .0;
     assert!(posted.starts_with("HTTP/1.1 405"));
 
-    let (browser, file) = (console.browser(&cluster.folder, true), cluster.folder.join("report.html"));
-    let stays_text = |url: &str, words: &str| {
+    let (browser, file) = (console.open_browser(&cluster.folder, true), cluster.folder.join("report.html"));
+    let assert_escaped = |url: &str, expected: &str| {
         browser.open(url).unwrap();
-        assert!(browser.text().unwrap().contains(words), "{url}: {}", browser.text().unwrap());
+        assert!(browser.page_text().unwrap().contains(expected), "{url}: {}", browser.page_text().unwrap());
         assert_eq!(browser.evaluate("document.querySelectorAll('img, b, hr').length").unwrap(), 0, "{url}");
     };
     let page = |page: &str| format!("http://{}{home}{page}", console.address);
     for one in ["keys", &format!("key?name=tenants/default/keys/{name}"), "access", "audit?since=1h", "report?since=1h"]
     {
-        stays_text(&page(one), HTML);
+        assert_escaped(&page(one), HTML);
     }
     for typed in ["keys?tenant=", "audit?since=", "report?since="] {
-        stays_text(&page(&format!("{typed}%22%3E%3Cb%3E")), "><b>");
+        assert_escaped(&page(&format!("{typed}%22%3E%3Cb%3E")), "><b>");
     }
-    let json = must(&auditor, &format!("report --output json --html {}", path(&file)));
+    let json = run_ok(&auditor, &format!("report --output json --html {}", path(&file)));
     assert!(serde_json::from_str::<Value>(&json).unwrap().to_string().contains(&HTML.replace('"', "\\\"")));
-    stays_text(&format!("file://{}", file.display()), HTML);
-    liar.replace("demo", "<hr>");
-    stays_text(&page(""), "Cluster\n<hr>");
-    liar.replace("cleo", "<hr>");
-    stays_text(&page("ceremonies"), "custodian/<hr>");
+    assert_escaped(&format!("file://{}", file.display()), HTML);
+    proxy.replace_in_responses("demo", "<hr>");
+    assert_escaped(&page(""), "Cluster\n<hr>");
+    proxy.replace_in_responses("cleo", "<hr>");
+    assert_escaped(&page("ceremonies"), "custodian/<hr>");
 }

@@ -1,11 +1,11 @@
 //! Runs the examples of the client library and the Python example against a real node.
 
-use claviger_harness::cluster::Cluster;
-use claviger_harness::development::{Banner, banner, start};
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::dev_node::{DevBanner, start_dev, wait_for_banner};
+use claviger_harness::fixture::{TEST_KEY, ensure_key, run_test};
 use claviger_harness::folder::Folder;
 use claviger_harness::process::Process;
-use claviger_harness::stage::{WITNESS, alone, create};
-use claviger_harness::tool::{Tool, example};
+use claviger_harness::tool::{Tool, example_path};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -13,7 +13,7 @@ const KEY: &str = "tenants/default/keys/shown";
 /// The interpreter that has the modules which .ci/setup installs. Another one may come first on the path.
 const PYTHON: &str = "/usr/bin/python3";
 
-struct House {
+struct DevNodeFixture {
     node: Process,
     administrator: Tool,
     program: Tool,
@@ -21,51 +21,51 @@ struct House {
 }
 
 /// A development node with a key.
-fn house(name: &str) -> House {
+fn start_dev_node(name: &str) -> DevNodeFixture {
     let folder = Folder::new(name).unwrap();
-    let mut node = start(&folder, &folder.join("data")).unwrap();
-    let Banner { administrator, program, .. } = banner(&folder, &mut node).unwrap();
+    let mut node = start_dev(&folder, &folder.join("data")).unwrap();
+    let DevBanner { administrator, program, .. } = wait_for_banner(&folder, &mut node).unwrap();
     administrator.must(&["key", "create", "shown"]).unwrap();
-    House { node, administrator, program, folder }
+    DevNodeFixture { node, administrator, program, folder }
 }
 
 /// Runs a program with the identity of `who`, asserts that it succeeds, and returns its standard output.
-fn said(who: &Tool, command: &mut Command) -> String {
-    let out = who.surround(command).output().unwrap();
-    let said = String::from_utf8_lossy(&out.stdout).into_owned();
-    assert!(out.status.success(), "{command:?}: {said}\n{}", String::from_utf8_lossy(&out.stderr));
-    said
+fn run_program(who: &Tool, command: &mut Command) -> String {
+    let out = who.apply_env(command).output().unwrap();
+    let stdout = String::from_utf8_lossy(&out.stdout).into_owned();
+    assert!(out.status.success(), "{command:?}: {stdout}\n{}", String::from_utf8_lossy(&out.stderr));
+    stdout
 }
 
-fn shown(who: &Tool, name: &str, argument: &str) -> String {
-    said(who, Command::new(example(name).unwrap()).arg(argument))
+fn run_example(who: &Tool, name: &str, argument: &str) -> String {
+    run_program(who, Command::new(example_path(name).unwrap()).arg(argument))
 }
 
 #[test]
 fn examples_of_the_client_library_do_what_they_say() {
-    let mut house = house("examples");
-    let (administrator, program) = (&house.administrator, &house.program);
-    let told = said(program, Command::new(example("encrypt").unwrap()).args([KEY, "in confidence"]));
-    assert!(told.contains("opened: in confidence\n") && told.contains("without its context: refused"), "{told}");
+    let mut fixture = start_dev_node("examples");
+    let (administrator, program) = (&fixture.administrator, &fixture.program);
+    let output = run_program(program, Command::new(example_path("encrypt").unwrap()).args([KEY, "in confidence"]));
+    assert!(output.contains("opened: in confidence\n") && output.contains("without its context: refused"), "{output}");
 
-    let told = shown(administrator, "keys", "twice");
+    let output = run_example(administrator, "keys", "twice");
     assert!(
-        told.contains("version 2 encrypts now\n") && told.ends_with("another call for it: already_exists\n"),
-        "{told}"
+        output.contains("version 2 encrypts now\n") && output.ends_with("another call for it: already_exists\n"),
+        "{output}"
     );
 
-    assert!(shown(program, "many", KEY).starts_with("1000 messages, "));
+    assert!(run_example(program, "many", KEY).starts_with("1000 messages, "));
 
-    let told = shown(program, "errors", KEY);
+    let output = run_example(program, "errors", KEY);
     for line in
         ["a good call: done\n", "ask otherwise (bad_name)", "ask otherwise (undecryptable)", "ask an administrator"]
     {
-        assert!(told.contains(line), "{line:?} is not in {told}");
+        assert!(output.contains(line), "{line:?} is not in {output}");
     }
 
-    let told = shown(administrator, "freshness", KEY);
-    assert_eq!(told.lines().count(), 3, "{told}");
-    house.node.kill().unwrap();
+    let output = run_example(administrator, "freshness", KEY);
+    assert_eq!(output.lines().count(), 3, "{output}");
+    fixture.node.kill().unwrap();
 }
 
 #[test]
@@ -75,11 +75,11 @@ fn the_manual_shows_the_service_config_that_the_example_uses() {
 }
 
 /// Whether Python and the example's dependencies are installed. In CI a missing one fails the test.
-fn python() -> bool {
+fn has_python_dependencies() -> bool {
     let missing = [
         (!Path::new(PYTHON).exists()).then_some("python3"),
-        (!imports("grpc")).then_some("python3-grpcio"),
-        (!imports("google.protobuf")).then_some("python3-protobuf"),
+        (!can_import("grpc")).then_some("python3-grpcio"),
+        (!can_import("google.protobuf")).then_some("python3-protobuf"),
         (!Path::new("/usr/bin/protoc").exists()).then_some("protobuf-compiler"),
         (!Path::new("/usr/bin/grpc_python_plugin").exists()).then_some("protobuf-compiler-grpc"),
         (!Path::new("/usr/include/google/protobuf/timestamp.proto").exists()).then_some("libprotobuf-dev"),
@@ -92,30 +92,30 @@ fn python() -> bool {
     missing.is_empty()
 }
 
-fn imports(module: &str) -> bool {
+fn can_import(module: &str) -> bool {
     Command::new(PYTHON).args(["-c", &format!("import {module}")]).output().is_ok_and(|out| out.status.success())
 }
 
 #[test]
 fn the_python_example_does_what_it_says() {
-    if !python() {
+    if !has_python_dependencies() {
         return;
     }
-    let mut house = house("python");
+    let mut fixture = start_dev_node("python");
     let script: PathBuf = [env!("CARGO_MANIFEST_DIR"), "..", "..", "client", "python", "example.py"].iter().collect();
     // `-B` keeps Python from writing bytecode files into the repository.
     let run = |who: &Tool, arguments: &[&str]| {
-        said(who, Command::new(PYTHON).arg("-B").arg(&script).args(arguments).current_dir(house.folder.path()))
+        run_program(who, Command::new(PYTHON).arg("-B").arg(&script).args(arguments).current_dir(fixture.folder.path()))
     };
-    let told = run(&house.program, &[KEY]);
-    assert!(told.starts_with("141 bytes under version 1, at revision "), "{told}");
-    assert!(told.contains("opened: in confidence\nwithout its context: INVALID_ARGUMENT\n"), "{told}");
+    let output = run(&fixture.program, &[KEY]);
+    assert!(output.starts_with("141 bytes under version 1, at revision "), "{output}");
+    assert!(output.contains("opened: in confidence\nwithout its context: INVALID_ARGUMENT\n"), "{output}");
 
-    let told = run(&house.administrator, &["--create", "tenants/default/keys/python"]);
-    assert!(told.starts_with("made tenants/default/keys/python once, at revision "), "{told}");
-    let opened = house.program.run_with(&["encrypt", "--key", "python"], b"x").unwrap();
+    let output = run(&fixture.administrator, &["--create", "tenants/default/keys/python"]);
+    assert!(output.starts_with("made tenants/default/keys/python once, at revision "), "{output}");
+    let opened = fixture.program.run_with_input(&["encrypt", "--key", "python"], b"x").unwrap();
     assert_eq!(opened.code, 0, "the key that Python made is there: {}", opened.stderr);
-    house.node.kill().unwrap();
+    fixture.node.kill().unwrap();
 }
 
 /// Encrypts 30 times at the addresses in its second argument, with the example's options but without health checks, as grpc-js would.
@@ -140,18 +140,18 @@ with tempfile.TemporaryDirectory() as folder:
 "#;
 
 #[test]
-fn plain_grpc_gets_past_a_sealed_node_that_then_hangs() {
-    if !python() {
+fn plain_grpc_client_fails_over_from_a_sealed_node_that_then_hangs() {
+    if !has_python_dependencies() {
         return;
     }
-    alone(async {
-        let cluster = Cluster::start_open(3, "plain-grpc").await.unwrap();
-        create(&cluster, WITNESS).await.unwrap();
+    run_test(async {
+        let cluster = ProcessCluster::start_open(3, "plain-grpc").await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
         cluster.tool_at(2, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
         let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address().to_string()).collect();
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../client/python");
         let (target, pid) = (format!("ipv4:{}", addresses.join(",")), cluster.node(2).unwrap().pid().unwrap());
-        let words = ["-B", "-c", KEEP_ENCRYPTING, folder, &target, WITNESS, &pid.to_string()];
-        said(&cluster.tool(&cluster.service), Command::new(PYTHON).args(words));
+        let args = ["-B", "-c", KEEP_ENCRYPTING, folder, &target, TEST_KEY, &pid.to_string()];
+        run_program(&cluster.tool(&cluster.service), Command::new(PYTHON).args(args));
     });
 }

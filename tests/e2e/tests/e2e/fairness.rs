@@ -1,12 +1,12 @@
 //! One caller's load must neither starve other callers nor exhaust the node's memory.
 
-use claviger_harness::cluster::{Cluster, SETTLED_WITHIN};
-use claviger_harness::flood::{Calls, Take};
+use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN};
+use claviger_harness::fixture::{TEST_KEY, ensure_key, run_test};
+use claviger_harness::flood::{CallFlood, ReadMode};
 use claviger_harness::memory::resident_bytes;
-use claviger_harness::metrics::metric;
-use claviger_harness::pki::{Credentials, path};
+use claviger_harness::metrics::read_metric;
+use claviger_harness::pki::{TestCredentials, path};
 use claviger_harness::process::LOOK_EVERY;
-use claviger_harness::stage::{WITNESS, alone, create};
 use claviger_proto::v1::{
     CreateKeyRequest, EncryptRequest, GetClusterStatusRequest, GetKeyRequest, ListKeysRequest, PipelineRequest,
     TailAuditRequest, pipeline_request::Ask, pipeline_response::Outcome,
@@ -37,62 +37,67 @@ const KEYS: usize = 256;
 const CALLS: usize = 1_000;
 
 /// The node buffers at least this many list responses (32 MiB) for a caller that reads none.
-const HELD_MIN: usize = 64;
+const BUFFERED_RESPONSES_MIN: usize = 64;
 
 /// A node with so many keys that their list is about 250 KiB long.
-async fn with_keys(purpose: &str) -> Cluster {
-    let cluster = Cluster::start_open(1, purpose).await.unwrap();
-    create(&cluster, WITNESS).await.unwrap();
-    let line = cluster.line(1, &cluster.administrator).await.unwrap();
+async fn start_node_with_keys(purpose: &str) -> ProcessCluster {
+    let cluster = ProcessCluster::start_open(1, purpose).await.unwrap();
+    ensure_key(&cluster, TEST_KEY).await.unwrap();
+    let connection = cluster.connect(1, &cluster.administrator).await.unwrap();
     let long = "x".repeat(60);
     let labels = (0..7).map(|n| (format!("{long}{n}"), long.clone()));
     let labels: std::collections::HashMap<_, _> = labels.collect();
     let keys = (1..KEYS).map(|n| {
-        let (name, mut keys) = (format!("tenants/default/keys/k{n}"), line.keys());
-        let ask = CreateKeyRequest { name, labels: labels.clone().into_iter().collect(), ..Default::default() };
-        async move { keys.create_key(ask).await }
+        let (name, mut keys) = (format!("tenants/default/keys/k{n}"), connection.keys());
+        let request = CreateKeyRequest { name, labels: labels.clone().into_iter().collect(), ..Default::default() };
+        async move { keys.create_key(request).await }
     });
     try_join_all(keys).await.unwrap();
     cluster
 }
 
 /// Sends `CALLS` list requests at once.
-async fn lists(cluster: &Cluster, who: &Credentials, take: Take) -> Calls {
-    calls(cluster, who, (LIST, &list()), take).await
+async fn send_list_calls(cluster: &ProcessCluster, who: &TestCredentials, read_mode: ReadMode) -> CallFlood {
+    send_calls(cluster, who, (LIST, &list_request()), read_mode).await
 }
 
-fn list() -> ListKeysRequest {
+fn list_request() -> ListKeysRequest {
     ListKeysRequest { parent: "tenants/default".into(), page_size: 256, ..Default::default() }
 }
 
 /// Sends the same call `CALLS` times at once.
-async fn calls(cluster: &Cluster, who: &Credentials, call: (&str, &impl Message), take: Take) -> Calls {
-    let to = (cluster.node(1).unwrap().address(), &*cluster.callers.cert(), who);
-    Calls::send(to, call, CALLS, take).await.unwrap()
+async fn send_calls(
+    cluster: &ProcessCluster,
+    who: &TestCredentials,
+    call: (&str, &impl Message),
+    read_mode: ReadMode,
+) -> CallFlood {
+    let to = (cluster.node(1).unwrap().address(), &*cluster.callers.cert_path(), who);
+    CallFlood::send(to, call, CALLS, read_mode).await.unwrap()
 }
 
-fn in_flight(cluster: &Cluster) -> usize {
+fn requests_in_flight(cluster: &ProcessCluster) -> usize {
     let name = "claviger_requests_in_flight{listener=\"clients\"}";
-    metric(cluster, 1, name).unwrap().expect("it is counted") as usize
+    read_metric(cluster, 1, name).unwrap().expect("it is counted") as usize
 }
 
 /// Latencies of another caller's sequential `GetKey` calls while `call` is sent two thousand times.
-async fn waits_beside(cluster: &Cluster, call: (&str, &impl Message)) -> Vec<Duration> {
-    let other = cluster.line(1, &cluster.service).await.unwrap();
+async fn measure_latencies_during_flood(cluster: &ProcessCluster, call: (&str, &impl Message)) -> Vec<Duration> {
+    let other = cluster.connect(1, &cluster.service).await.unwrap();
     let mut reading = Vec::new();
     for _ in 0..2 {
-        let mut calls = calls(cluster, &cluster.auditor, call, Take::All).await;
+        let mut calls = send_calls(cluster, &cluster.auditor, call, ReadMode::All).await;
         reading.push(tokio::spawn(async move {
             for _ in 0..CALLS {
-                calls.answered().await.unwrap().expect("the connection stays");
+                calls.next_response().await.unwrap().expect("the connection stays");
             }
         }));
     }
     let mut waits = Vec::new();
     while !reading.iter().all(JoinHandle::is_finished) {
-        let asked = Instant::now();
-        other.keys().get_key(GetKeyRequest { name: WITNESS.into(), ..Default::default() }).await.unwrap();
-        waits.push(asked.elapsed());
+        let sent_at = Instant::now();
+        other.keys().get_key(GetKeyRequest { name: TEST_KEY.into(), ..Default::default() }).await.unwrap();
+        waits.push(sent_at.elapsed());
     }
     try_join_all(reading).await.unwrap();
     waits
@@ -100,43 +105,47 @@ async fn waits_beside(cluster: &Cluster, call: (&str, &impl Message)) -> Vec<Dur
 
 #[test]
 fn two_thousand_lists_of_one_caller_do_not_keep_others_waiting() {
-    alone(async {
-        let cluster = with_keys("lists").await;
-        let waits = waits_beside(&cluster, (LIST, &list())).await;
+    run_test(async {
+        let cluster = start_node_with_keys("lists").await;
+        let waits = measure_latencies_during_flood(&cluster, (LIST, &list_request())).await;
         assert!(waits.len() >= 50, "{} calls of another were answered while {} lists were", waits.len(), 2 * CALLS);
     });
 }
 
 #[test]
-fn two_thousand_looks_at_the_cluster_or_the_audit_log_do_not_keep_others_waiting() {
-    alone(async {
-        let cluster = Cluster::start_open(3, "looks").await.unwrap();
-        create(&cluster, WITNESS).await.unwrap();
-        let line = cluster.line(1, &cluster.service).await.unwrap();
+fn two_thousand_status_or_audit_tail_calls_do_not_keep_others_waiting() {
+    run_test(async {
+        let cluster = ProcessCluster::start_open(3, "looks").await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
+        let connection = cluster.connect(1, &cluster.service).await.unwrap();
         // Each of these calls writes its own audit record.
         for n in 0..RECORDS {
             let name = format!("tenants/default/keys/none{n}");
-            line.keys().get_key(GetKeyRequest { name, ..Default::default() }).await.unwrap_err();
+            connection.keys().get_key(GetKeyRequest { name, ..Default::default() }).await.unwrap_err();
         }
-        let longest = waits_beside(&cluster, (STATUS, &GetClusterStatusRequest {})).await.into_iter().max().unwrap();
+        let longest = measure_latencies_during_flood(&cluster, (STATUS, &GetClusterStatusRequest {}))
+            .await
+            .into_iter()
+            .max()
+            .unwrap();
         assert!(longest < WAIT_MAX, "another waited {longest:?} while statuses were made");
         // None of these calls may be refused. Some were, before callers took turns.
         let tail = TailAuditRequest { last: RECORDS, ..Default::default() };
-        let waits = waits_beside(&cluster, (TAIL, &tail)).await;
+        let waits = measure_latencies_during_flood(&cluster, (TAIL, &tail)).await;
         assert!(waits.len() >= 20, "{} calls of another were answered while {} tails were", waits.len(), 2 * CALLS);
     });
 }
 
 /// One caller stops reading, while another reads a decrypted file slowly the whole time.
 #[test]
-fn answers_that_are_not_read_are_bounded_and_end_with_their_connection() {
-    alone(async {
-        let cluster = with_keys("unread").await;
+fn node_bounds_unread_responses_and_closes_their_connection() {
+    run_test(async {
+        let cluster = start_node_with_keys("unread").await;
         let pid = cluster.node(1).unwrap().pid().unwrap();
         // Warm up, so that one-time allocations such as buffers and thread heaps are not counted.
-        let mut first = lists(&cluster, &cluster.auditor, Take::All).await;
+        let mut first = send_list_calls(&cluster, &cluster.auditor, ReadMode::All).await;
         for _ in 0..CALLS {
-            first.answered().await.unwrap().expect("the connection stays");
+            first.next_response().await.unwrap().expect("the connection stays");
         }
         drop(first);
         let before = resident_bytes(pid).unwrap();
@@ -145,8 +154,8 @@ fn answers_that_are_not_read_are_bounded_and_end_with_their_connection() {
         let (file, sealed) = (cluster.folder.join("file"), cluster.folder.join("file.clav"));
         std::fs::write(&file, &plaintext).unwrap();
         let tool = cluster.tool(&cluster.service);
-        tool.must(&["encrypt", "--key", WITNESS, path(&file), "-o", path(&sealed)]).unwrap();
-        let mut opening = tool.start(&["decrypt", "--key", WITNESS, path(&sealed)]).unwrap();
+        tool.must(&["encrypt", "--key", TEST_KEY, path(&file), "-o", path(&sealed)]).unwrap();
+        let mut opening = tool.start(&["decrypt", "--key", TEST_KEY, path(&sealed)]).unwrap();
         let mut from = opening.stdout.take().unwrap();
         let unread = Arc::new(());
         let still = Arc::downgrade(&unread);
@@ -163,9 +172,9 @@ fn answers_that_are_not_read_are_bounded_and_end_with_their_connection() {
             }
         });
 
-        let mut calls = lists(&cluster, &cluster.auditor, Take::Little).await;
+        let mut calls = send_list_calls(&cluster, &cluster.auditor, ReadMode::Stalled).await;
         let (begun, mut most) = (Instant::now(), 0);
-        let ended = async { while calls.answered().await.unwrap().is_some() {} };
+        let ended = async { while calls.next_response().await.unwrap().is_some() {} };
         let watching = async {
             loop {
                 most = most.max(resident_bytes(pid).unwrap());
@@ -173,8 +182,8 @@ fn answers_that_are_not_read_are_bounded_and_end_with_their_connection() {
             }
         };
         let counted = async {
-            while in_flight(&cluster) < HELD_MIN {
-                assert!(begun.elapsed() < SETTLED_WITHIN, "{} calls are counted", in_flight(&cluster));
+            while requests_in_flight(&cluster) < BUFFERED_RESPONSES_MIN {
+                assert!(begun.elapsed() < SETTLED_WITHIN, "{} calls are counted", requests_in_flight(&cluster));
                 tokio::time::sleep(LOOK_EVERY).await;
             }
             std::future::pending::<()>().await;
@@ -191,23 +200,27 @@ fn answers_that_are_not_read_are_bounded_and_end_with_their_connection() {
         drop(unread);
         assert!(slowly.join().unwrap() == plaintext, "a slow reader gets all of the plaintext");
         assert!(opening.wait().unwrap().success());
-        while in_flight(&cluster) > 0 {
-            assert!(begun.elapsed() < Duration::from_secs(300), "{} calls are counted still", in_flight(&cluster));
+        while requests_in_flight(&cluster) > 0 {
+            assert!(
+                begun.elapsed() < Duration::from_secs(300),
+                "{} calls are counted still",
+                requests_in_flight(&cluster)
+            );
             tokio::time::sleep(LOOK_EVERY).await;
         }
     });
 }
 
-fn item(id: u64, bytes: usize) -> PipelineRequest {
+fn encrypt_item(id: u64, bytes: usize) -> PipelineRequest {
     let plaintext = vec![1; bytes].into();
     PipelineRequest {
         id,
-        ask: Some(Ask::Encrypt(EncryptRequest { name: WITNESS.into(), plaintext, ..Default::default() })),
+        ask: Some(Ask::Encrypt(EncryptRequest { name: TEST_KEY.into(), plaintext, ..Default::default() })),
     }
 }
 
 /// Pauses or resumes a node.
-fn signal(cluster: &Cluster, node: u64, signal: Signal) {
+fn signal_node(cluster: &ProcessCluster, node: u64, signal: Signal) {
     let pid = cluster.node(node).unwrap().pid().unwrap();
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
 }
@@ -215,15 +228,15 @@ fn signal(cluster: &Cluster, node: u64, signal: Signal) {
 /// A caller sends items on many streams while the cluster has no majority, and never reads their responses. On one more
 /// stream it reads every response.
 #[test]
-fn items_whose_answers_are_not_read_are_bounded_and_end_with_the_reason() {
-    alone(async {
-        let cluster = Cluster::start_open(3, "items").await.unwrap();
-        create(&cluster, WITNESS).await.unwrap();
+fn node_bounds_unread_stream_items_and_ends_the_stream_with_a_reason() {
+    run_test(async {
+        let cluster = ProcessCluster::start_open(3, "items").await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
         let pid = cluster.node(1).unwrap().pid().unwrap();
         let (go, sent) = (watch::Sender::new(false), Arc::new(AtomicUsize::new(0)));
         let mut unread = Vec::new();
         for _ in 0..4 {
-            let line = cluster.line(1, &cluster.service).await.unwrap();
+            let connection = cluster.connect(1, &cluster.service).await.unwrap();
             for _ in 0..25 {
                 let (mut go, sent) = (go.subscribe(), sent.clone());
                 // As many items as a node accepts from one stream. The stream stays open.
@@ -231,19 +244,19 @@ fn items_whose_answers_are_not_read_are_bounded_and_end_with_the_reason() {
                     let sent = sent.clone();
                     stream::iter(0..64).map(move |id| {
                         sent.fetch_add(1, Ordering::Relaxed);
-                        item(id, 64 << 10)
+                        encrypt_item(id, 64 << 10)
                     })
                 });
-                unread.push(line.crypto().pipeline(items.chain(stream::pending())).await.unwrap().into_inner());
+                unread.push(connection.crypto().pipeline(items.chain(stream::pending())).await.unwrap().into_inner());
             }
         }
-        let line = cluster.line(1, &cluster.service).await.unwrap();
-        let (asks, frames) = mpsc::channel::<PipelineRequest>(1);
+        let connection = cluster.connect(1, &cluster.service).await.unwrap();
+        let (requests, frames) = mpsc::channel::<PipelineRequest>(1);
         let frames = stream::unfold(frames, async |mut frames| Some((frames.recv().await?, frames)));
-        let mut answers = line.crypto().pipeline(frames).await.unwrap().into_inner();
+        let mut answers = connection.crypto().pipeline(frames).await.unwrap().into_inner();
 
         let before = resident_bytes(pid).unwrap();
-        [2, 3].iter().for_each(|other| signal(&cluster, *other, Signal::STOP));
+        [2, 3].iter().for_each(|other| signal_node(&cluster, *other, Signal::STOP));
         go.send_replace(true);
         let mut count = 0;
         while count == 0 || count != sent.load(Ordering::Relaxed) {
@@ -251,24 +264,24 @@ fn items_whose_answers_are_not_read_are_bounded_and_end_with_the_reason() {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         let more = resident_bytes(pid).unwrap().saturating_sub(before) >> 20;
-        [2, 3].iter().for_each(|other| signal(&cluster, *other, Signal::CONT));
+        [2, 3].iter().for_each(|other| signal_node(&cluster, *other, Signal::CONT));
         assert!(more < 150, "{more} MiB are held of one caller's items, {count} were sent");
-        cluster.leader(None).await.unwrap();
+        cluster.wait_for_leader(None).await.unwrap();
 
         let late = "claviger_requests_total{operation=\"Encrypt\",outcome=\"deadline\"}";
-        let (mut let_go, begun) = (0.0, Instant::now());
+        let (mut expired, begun) = (0.0, Instant::now());
         loop {
             for id in 0..100 {
-                asks.send(item(id, 32)).await.unwrap();
+                requests.send(encrypt_item(id, 32)).await.unwrap();
                 let answer = timeout(Duration::from_secs(10), answers.message()).await.expect("an answer in time");
                 assert!(matches!(answer.unwrap().unwrap().outcome, Some(Outcome::Encrypt(_))));
             }
-            let now = metric(&cluster, 1, late).unwrap().unwrap_or_default();
-            if now > 0.0 && now == let_go {
+            let now = read_metric(&cluster, 1, late).unwrap().unwrap_or_default();
+            if now > 0.0 && now == expired {
                 break;
             }
             assert!(begun.elapsed() < Duration::from_secs(120), "the node keeps items whose answers nobody reads");
-            let_go = now;
+            expired = now;
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         // Read all streams: unread responses on any one would use up the window of its connection.

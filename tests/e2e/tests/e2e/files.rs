@@ -1,9 +1,9 @@
 //! Files and pipes of any size with keys of real nodes: gigabytes in constant memory, a node that is lost midway, and streams that were cut,
 //! reordered, doubled, or extended. Data keys.
 
-use claviger_harness::cluster::Cluster;
-use claviger_harness::load::client;
-use claviger_harness::stage::{Stage, WITNESS, valid_calls};
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::fixture::{SharedCluster, TEST_KEY, check_round_trip};
+use claviger_harness::load::new_client;
 use claviger_harness::tool::{Tool, binary};
 use claviger_proto::v1::{self, crypto_client::CryptoClient};
 use claviger_proto::v1::{decrypt_stream_request as to_open, decrypt_stream_response as opened};
@@ -15,10 +15,10 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
 use tonic::{Response, Status, Streaming};
 
-static STAGE: Stage = Stage::new("files");
+static CLUSTER: SharedCluster = SharedCluster::new("files");
 
 /// The variable that sets how many GiB go through the pipe. `make files` sets more than the default.
-const GIB: &str = "CLAVIGER_FILES_GIB";
+const GIB_VARIABLE: &str = "CLAVIGER_FILES_GIB";
 /// Limits in KiB: on the command line's peak memory, and on the growth of a node's.
 const TOOL_KIB_MAX: u64 = 64 << 10;
 const NODE_KIB_MAX: u64 = 96 << 10;
@@ -27,19 +27,19 @@ const HEADER_BYTES: usize = 112;
 const CHUNK_BYTES: usize = 65_536 + 16;
 
 /// Generates blocks that all differ from each other.
-struct Blocks {
+struct BlockGenerator {
     block: Vec<u8>,
     next: u64,
 }
 
-impl Blocks {
-    fn new() -> Blocks {
+impl BlockGenerator {
+    fn new() -> BlockGenerator {
         let mut state = 1_u64;
         let noise = std::iter::repeat_with(move || {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (state >> 56) as u8
         });
-        Blocks { block: noise.take(BLOCK_BYTES).collect(), next: 0 }
+        BlockGenerator { block: noise.take(BLOCK_BYTES).collect(), next: 0 }
     }
 
     fn next(&mut self) -> &[u8] {
@@ -56,15 +56,15 @@ fn peak_kib(pid: u32) -> Option<u64> {
     line.trim().strip_suffix(" kB")?.parse().ok()
 }
 
-fn feed(mut to: ChildStdin, blocks: u64) {
-    let mut made = Blocks::new();
+fn write_blocks(mut to: ChildStdin, blocks: u64) {
+    let mut generator = BlockGenerator::new();
     for _ in 0..blocks {
-        to.write_all(made.next()).expect("the tool takes all of it");
+        to.write_all(generator.next()).expect("the tool takes all of it");
     }
 }
 
 /// Copies until end of file. Returns the number of bytes, and the peak memory of `from_pid` in KiB.
-fn copy(mut from: ChildStdout, mut to: ChildStdin, from_pid: u32) -> (u64, u64) {
+fn copy_pipe(mut from: ChildStdout, mut to: ChildStdin, from_pid: u32) -> (u64, u64) {
     let (mut buffer, mut bytes, mut peak) = (vec![0; BLOCK_BYTES], 0, 0);
     loop {
         let count = from.read(&mut buffer).unwrap();
@@ -79,45 +79,45 @@ fn copy(mut from: ChildStdout, mut to: ChildStdin, from_pid: u32) -> (u64, u64) 
 
 /// Compares the output with what `write_blocks` wrote. Returns the number of blocks, and the peak memory of `pid` in
 /// KiB.
-fn compare(mut from: ChildStdout, pid: u32) -> (u64, u64) {
-    let (mut made, mut block, mut peak) = (Blocks::new(), vec![0; BLOCK_BYTES], 0);
+fn verify_blocks(mut from: ChildStdout, pid: u32) -> (u64, u64) {
+    let (mut generator, mut block, mut peak) = (BlockGenerator::new(), vec![0; BLOCK_BYTES], 0);
     while from.read_exact(&mut block).is_ok() {
         peak = peak_kib(pid).unwrap_or(peak);
-        assert!(block == made.next(), "another plaintext");
+        assert!(block == generator.next(), "another plaintext");
     }
-    (made.next, peak)
+    (generator.next, peak)
 }
 
-fn begun(tool: &Tool, verb: &str) -> (Child, ChildStdin, ChildStdout) {
-    let mut child = tool.start(&[verb, "--key", WITNESS]).unwrap();
+fn start_piped(tool: &Tool, verb: &str) -> (Child, ChildStdin, ChildStdout) {
+    let mut child = tool.start(&[verb, "--key", TEST_KEY]).unwrap();
     let (stdin, stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
     (child, stdin, stdout)
 }
 
-fn well_ended(child: Child) {
-    let ran = Tool::ended(child).unwrap();
-    assert_eq!(ran.code, 0, "{}", ran.stderr);
+fn assert_exits_ok(child: Child) {
+    let result = Tool::wait_for_output(child).unwrap();
+    assert_eq!(result.code, 0, "{}", result.stderr);
 }
 
 #[test]
 fn gigabytes_go_through_two_pipes_in_constant_memory() {
-    STAGE.play(async |cluster| {
-        let gib: u64 = std::env::var(GIB).map_or(3, |text| text.parse().expect("a number of GiB"));
+    CLUSTER.run(async |cluster| {
+        let gib: u64 = std::env::var(GIB_VARIABLE).map_or(3, |text| text.parse().expect("a number of GiB"));
         let blocks = gib << 10;
         let pids: Vec<u32> = cluster.nodes.iter().map(|node| node.pid().unwrap()).collect();
         let before: Vec<u64> = pids.iter().map(|pid| peak_kib(*pid).unwrap()).collect();
         let tool = cluster.tool(&cluster.service);
-        let (sealing, plain, sealed) = begun(&tool, "encrypt");
-        let (opening, ciphertext, opened) = begun(&tool, "decrypt");
+        let (sealing, plain, sealed) = start_piped(&tool, "encrypt");
+        let (opening, ciphertext, opened) = start_piped(&tool, "decrypt");
         let (sealing_pid, opening_pid) = (sealing.id(), opening.id());
-        let feeding = thread::spawn(move || feed(plain, blocks));
-        let copying = thread::spawn(move || copy(sealed, ciphertext, sealing_pid));
-        let (came, opening_kib) = compare(opened, opening_pid);
+        let feeding = thread::spawn(move || write_blocks(plain, blocks));
+        let copying = thread::spawn(move || copy_pipe(sealed, ciphertext, sealing_pid));
+        let (received_blocks, opening_kib) = verify_blocks(opened, opening_pid);
         feeding.join().unwrap();
         let (sealed_bytes, sealing_kib) = copying.join().unwrap();
-        well_ended(sealing);
-        well_ended(opening);
-        assert_eq!(came, blocks);
+        assert_exits_ok(sealing);
+        assert_exits_ok(opening);
+        assert_eq!(received_blocks, blocks);
         assert_eq!(sealed_bytes, HEADER_BYTES as u64 + (blocks << 20) / 65_536 * CHUNK_BYTES as u64);
         assert!(sealing_kib > 0 && sealing_kib < TOOL_KIB_MAX, "encrypt held {sealing_kib} KiB");
         assert!(opening_kib > 0 && opening_kib < TOOL_KIB_MAX, "decrypt held {opening_kib} KiB");
@@ -126,25 +126,25 @@ fn gigabytes_go_through_two_pipes_in_constant_memory() {
             let more = peak_kib(*pid).unwrap().saturating_sub(before);
             assert!(more < NODE_KIB_MAX, "a node took {more} KiB more for {gib} GiB");
         }
-        valid_calls(cluster).await.unwrap();
+        check_round_trip(cluster).await.unwrap();
     });
 }
 
 /// A folder for the files of one test.
-struct Desk(PathBuf);
+struct TestFolder(PathBuf);
 
-impl Desk {
-    fn new(cluster: &Cluster, name: &str) -> Desk {
+impl TestFolder {
+    fn new(cluster: &ProcessCluster, name: &str) -> TestFolder {
         let path = cluster.folder.join(name);
         fs::create_dir(&path).unwrap();
-        Desk(path)
+        TestFolder(path)
     }
 
     fn path(&self, name: &str) -> String {
         self.0.join(name).to_str().unwrap().to_owned()
     }
 
-    fn holds(&self) -> Vec<String> {
+    fn file_names(&self) -> Vec<String> {
         let names = fs::read_dir(&self.0).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
         let mut names: Vec<String> = names.collect();
         names.sort();
@@ -153,58 +153,58 @@ impl Desk {
 }
 
 /// Encrypts a file at a terminal that `script` provides. Returns what the terminal showed.
-fn seen_at_a_terminal(tool: &Tool, plain: &str, sealed: &str) -> String {
-    let line = format!("{} encrypt --key {WITNESS} {plain} -o {sealed}", binary("claviger").unwrap().display());
+fn encrypt_at_terminal(tool: &Tool, plain: &str, sealed: &str) -> String {
+    let line = format!("{} encrypt --key {TEST_KEY} {plain} -o {sealed}", binary("claviger").unwrap().display());
     let mut script = Command::new("script");
-    tool.surround(script.args(["--quiet", "--return", "--command", &line, "/dev/null"]));
-    let ran = script.env("TERM", "xterm").stdin(Stdio::null()).output().unwrap();
-    assert!(ran.status.success(), "{ran:?}");
-    String::from_utf8(ran.stdout).unwrap()
+    tool.apply_env(script.args(["--quiet", "--return", "--command", &line, "/dev/null"]));
+    let result = script.env("TERM", "xterm").stdin(Stdio::null()).output().unwrap();
+    assert!(result.status.success(), "{result:?}");
+    String::from_utf8(result.stdout).unwrap()
 }
 
 #[test]
-fn whoever_looks_sees_how_far_a_file_is_and_a_program_sees_nothing_of_it() {
-    STAGE.unharmed(async |cluster| {
-        let (desk, tool) = (Desk::new(cluster, "looks"), cluster.tool(&cluster.service));
-        let (plain, sealed) = (desk.path("plain"), desk.path("sealed"));
+fn file_progress_is_shown_only_at_a_terminal() {
+    CLUSTER.run_expecting_no_change(async |cluster| {
+        let (folder, tool) = (TestFolder::new(cluster, "looks"), cluster.tool(&cluster.service));
+        let (plain, sealed) = (folder.path("plain"), folder.path("sealed"));
         fs::File::create(&plain).unwrap().set_len(1 << 30).unwrap();
-        let seen = seen_at_a_terminal(&tool, &plain, &sealed);
+        let seen = encrypt_at_terminal(&tool, &plain, &sealed);
         assert!(seen.contains("/1.00 GiB"), "{seen:?}");
-        let ran = tool.must(&["decrypt", "--key", WITNESS, &sealed, "-o", &desk.path("back")]).unwrap();
-        assert_eq!((ran.text(), ran.stderr), (String::new(), String::new()));
+        let result = tool.must(&["decrypt", "--key", TEST_KEY, &sealed, "-o", &folder.path("back")]).unwrap();
+        assert_eq!((result.text(), result.stderr), (String::new(), String::new()));
     });
 }
 
 #[test]
-fn a_file_is_encrypted_to_its_end_though_the_node_is_lost_that_gave_its_key() {
-    STAGE.play(async |cluster| {
-        let desk = Desk::new(cluster, "killed");
+fn file_encryption_survives_loss_of_the_node_that_issued_its_key() {
+    CLUSTER.run(async |cluster| {
+        let folder = TestFolder::new(cluster, "killed");
         let tool = cluster.tool_at(2, &cluster.service).unwrap();
-        let mut child = tool.start(&["encrypt", "--key", WITNESS, "-o", &desk.path("out")]).unwrap();
-        let (mut stdin, mut blocks) = (child.stdin.take().unwrap(), Blocks::new());
+        let mut child = tool.start(&["encrypt", "--key", TEST_KEY, "-o", &folder.path("out")]).unwrap();
+        let (mut stdin, mut blocks) = (child.stdin.take().unwrap(), BlockGenerator::new());
         for _ in 0..64 {
             stdin.write_all(blocks.next()).unwrap();
         }
-        assert_eq!(desk.holds().len(), 1, "the output goes to a temporary file first");
-        assert!(!Path::new(&desk.path("out")).exists());
+        assert_eq!(folder.file_names().len(), 1, "the output goes to a temporary file first");
+        assert!(!Path::new(&folder.path("out")).exists());
         cluster.node_mut(2).unwrap().kill().unwrap();
         for _ in 0..64 {
             stdin.write_all(blocks.next()).unwrap();
         }
         drop(stdin);
-        well_ended(child);
-        cluster.restart(2).await.unwrap();
+        assert_exits_ok(child);
+        cluster.restart_node(2).await.unwrap();
         cluster.open().await.unwrap();
-        let back = cluster.tool(&cluster.service).must(&["decrypt", "--key", WITNESS, &desk.path("out")]).unwrap();
-        let mut made = Blocks::new();
+        let back = cluster.tool(&cluster.service).must(&["decrypt", "--key", TEST_KEY, &folder.path("out")]).unwrap();
+        let mut generator = BlockGenerator::new();
         assert_eq!(back.stdout.len(), 128 * BLOCK_BYTES);
-        assert!(back.stdout.chunks(BLOCK_BYTES).all(|block| block == made.next()));
-        valid_calls(cluster).await.unwrap();
+        assert!(back.stdout.chunks(BLOCK_BYTES).all(|block| block == generator.next()));
+        check_round_trip(cluster).await.unwrap();
     });
 }
 
 /// Sends all frames on a streaming call, and concatenates the bytes of the responses.
-async fn at_a_node<Frame, Answer>(
+async fn call_stream<Frame, Answer>(
     frames: Vec<Frame>,
     call: impl AsyncFnOnce(tokio_stream::Iter<std::vec::IntoIter<Frame>>) -> Result<Response<Streaming<Answer>>, Status>,
     bytes: impl Fn(Answer) -> Vec<u8>,
@@ -218,19 +218,19 @@ async fn at_a_node<Frame, Answer>(
 }
 
 #[test]
-fn the_client_and_a_node_read_what_the_other_has_encrypted() {
-    STAGE.unharmed(async |cluster| {
-        let plain = Blocks::new().next()[..300_000].to_vec();
-        let client = client(cluster, &cluster.service).unwrap();
-        let channel = cluster.line(1, &cluster.service).await.unwrap().channel();
+fn client_and_node_decrypt_each_others_streams() {
+    CLUSTER.run_expecting_no_change(async |cluster| {
+        let plain = BlockGenerator::new().next()[..300_000].to_vec();
+        let client = new_client(cluster, &cluster.service).unwrap();
+        let channel = cluster.connect(1, &cluster.service).await.unwrap().channel();
         let context = [("year".to_owned(), "2026".to_owned())];
         let pairs = vec![v1::ContextPair { name: "year".into(), value: "2026".into() }];
 
         let mut here = Vec::new();
-        client.encrypt_stream(WITNESS, &context, &plain[..], &mut here).await.unwrap();
+        client.encrypt_stream(TEST_KEY, &context, &plain[..], &mut here).await.unwrap();
         let (header, rest) = here.split_at(HEADER_BYTES);
         let start = v1::DecryptStreamStart {
-            name: WITNESS.into(),
+            name: TEST_KEY.into(),
             context: pairs.clone(),
             header: header.to_vec().into(),
             min_revision: 0,
@@ -239,58 +239,60 @@ fn the_client_and_a_node_read_what_the_other_has_encrypted() {
         parts.extend(rest.chunks(60_000).map(|piece| to_open::Part::Ciphertext(piece.to_vec().into())));
         let frames = parts.into_iter().map(|part| v1::DecryptStreamRequest { part: Some(part) }).collect();
         let call = async |frames| CryptoClient::new(channel.clone()).decrypt_stream(frames).await;
-        let opened = at_a_node(frames, call, |answer: v1::DecryptStreamResponse| match answer.part.unwrap() {
+        let opened = call_stream(frames, call, |answer: v1::DecryptStreamResponse| match answer.part.unwrap() {
             opened::Part::Started(_) => Vec::new(),
             opened::Part::Plaintext(bytes) => bytes.to_vec(),
         });
         assert!(opened.await == plain);
 
-        let start = v1::EncryptStreamStart { name: WITNESS.into(), context: pairs, min_revision: 0 };
+        let start = v1::EncryptStreamStart { name: TEST_KEY.into(), context: pairs, min_revision: 0 };
         let mut parts = vec![to_seal::Part::Start(start)];
         parts.extend(plain.chunks(60_000).map(|piece| to_seal::Part::Plaintext(piece.to_vec().into())));
         let frames = parts.into_iter().map(|part| v1::EncryptStreamRequest { part: Some(part) }).collect();
         let call = async |frames| CryptoClient::new(channel.clone()).encrypt_stream(frames).await;
-        let there = at_a_node(frames, call, |answer: v1::EncryptStreamResponse| match answer.part.unwrap() {
+        let there = call_stream(frames, call, |answer: v1::EncryptStreamResponse| match answer.part.unwrap() {
             sealed::Part::Started(started) => started.header.to_vec(),
             sealed::Part::Ciphertext(bytes) => bytes.to_vec(),
         })
         .await;
         let mut back = Vec::new();
-        client.decrypt_stream(WITNESS, &context, &there[..], &mut back).await.unwrap();
+        client.decrypt_stream(TEST_KEY, &context, &there[..], &mut back).await.unwrap();
         assert!(back == plain);
-        let other = client.decrypt_stream(WITNESS, &[], &there[..], &mut back).await;
+        let other = client.decrypt_stream(TEST_KEY, &[], &there[..], &mut back).await;
         assert!(other.unwrap_err().to_string().contains("cannot be decrypted"), "the context is missing");
     });
 }
 
 #[test]
-fn a_data_key_is_opened_again_and_by_its_context_alone() {
-    STAGE.unharmed(async |cluster| {
+fn data_key_decrypts_only_with_its_context() {
+    CLUSTER.run_expecting_no_change(async |cluster| {
         let tool = cluster.tool(&cluster.service);
-        let ran = tool.must(&["datakey", "--key", WITNESS, "--context", "table=users", "--output", "json"]).unwrap();
-        let made: serde_json::Value = serde_json::from_slice(&ran.stdout).unwrap();
-        let (plaintext, ciphertext) = (made["plaintext"].as_str().unwrap(), made["ciphertext"].as_str().unwrap());
-        let desk = Desk::new(cluster, "datakey");
-        fs::write(desk.path("sealed"), ciphertext).unwrap();
-        let words = ["decrypt", "--key", WITNESS, "--base64", &desk.path("sealed")];
-        let opened = tool.must(&[&words[..], &["--context", "table=users"]].concat()).unwrap().stdout;
+        let result =
+            tool.must(&["datakey", "--key", TEST_KEY, "--context", "table=users", "--output", "json"]).unwrap();
+        let data_key: serde_json::Value = serde_json::from_slice(&result.stdout).unwrap();
+        let (plaintext, ciphertext) =
+            (data_key["plaintext"].as_str().unwrap(), data_key["ciphertext"].as_str().unwrap());
+        let folder = TestFolder::new(cluster, "datakey");
+        fs::write(folder.path("sealed"), ciphertext).unwrap();
+        let args = ["decrypt", "--key", TEST_KEY, "--base64", &folder.path("sealed")];
+        let opened = tool.must(&[&args[..], &["--context", "table=users"]].concat()).unwrap().stdout;
         assert_eq!((opened.len(), plaintext.len()), (32, 44));
         assert_eq!(data_encoding::BASE64.encode(&opened), plaintext);
-        assert_eq!(tool.run(&words).unwrap().code, 1, "without its context");
+        assert_eq!(tool.run(&args).unwrap().code, 1, "without its context");
         let random = |bytes| tool.must(&["random", "--bytes", bytes]).unwrap().text();
         assert!(random("1024").trim().len() == 1_368 && random("8") != random("8"));
     });
 }
 
 #[test]
-fn refuses_streams_that_were_changed_and_renames_nothing() {
-    STAGE.unharmed(async |cluster| {
-        let (desk, tool) = (Desk::new(cluster, "changed"), cluster.tool(&cluster.service));
-        let mut blocks = Blocks::new();
+fn refuses_modified_streams_and_leaves_no_output_file() {
+    CLUSTER.run_expecting_no_change(async |cluster| {
+        let (folder, tool) = (TestFolder::new(cluster, "changed"), cluster.tool(&cluster.service));
+        let mut blocks = BlockGenerator::new();
         let plain = &blocks.next()[..200_000];
-        fs::write(desk.path("plain"), plain).unwrap();
-        tool.must(&["encrypt", "--key", WITNESS, &desk.path("plain"), "-o", &desk.path("sealed")]).unwrap();
-        let sealed = fs::read(desk.path("sealed")).unwrap();
+        fs::write(folder.path("plain"), plain).unwrap();
+        tool.must(&["encrypt", "--key", TEST_KEY, &folder.path("plain"), "-o", &folder.path("sealed")]).unwrap();
+        let sealed = fs::read(folder.path("sealed")).unwrap();
         let (head, rest) = sealed.split_at(HEADER_BYTES);
         let c: Vec<&[u8]> = rest.chunks(CHUNK_BYTES).collect();
         assert_eq!(c.len(), 4);
@@ -303,14 +305,15 @@ fn refuses_streams_that_were_changed_and_renames_nothing() {
             ("with a chunk behind its end", [head, c[0], c[1], c[2], c[3], c[3]].concat()),
             ("with a byte behind its end", [&sealed[..], b"x"].concat()),
         ] {
-            fs::write(desk.path("changed"), changed).unwrap();
-            let ran = tool.run(&["decrypt", "--key", WITNESS, &desk.path("changed"), "-o", &desk.path("out")]).unwrap();
-            assert_eq!(ran.code, 1, "{what}");
-            let why = if what == "cut to its header" { "is cut off" } else { "cannot be decrypted" };
-            assert!(ran.stderr.contains(why), "{what}: {}", ran.stderr);
-            assert_eq!(desk.holds(), ["changed", "plain", "sealed"], "{what}");
+            fs::write(folder.path("changed"), changed).unwrap();
+            let result =
+                tool.run(&["decrypt", "--key", TEST_KEY, &folder.path("changed"), "-o", &folder.path("out")]).unwrap();
+            assert_eq!(result.code, 1, "{what}");
+            let expected = if what == "cut to its header" { "is cut off" } else { "cannot be decrypted" };
+            assert!(result.stderr.contains(expected), "{what}: {}", result.stderr);
+            assert_eq!(folder.file_names(), ["changed", "plain", "sealed"], "{what}");
         }
-        let back = tool.must(&["decrypt", "--key", WITNESS, &desk.path("sealed")]).unwrap();
+        let back = tool.must(&["decrypt", "--key", TEST_KEY, &folder.path("sealed")]).unwrap();
         assert!(back.stdout == plain);
     });
 }

@@ -2,14 +2,14 @@
 
 use claviger_client::v1;
 use claviger_core::record::Table;
-use claviger_harness::approval::approved;
-use claviger_harness::cluster::{Cluster, THRESHOLD};
-use claviger_harness::development::{Banner, banner, start_with};
+use claviger_harness::approval::run_with_approvals;
+use claviger_harness::cluster::{ProcessCluster, THRESHOLD};
+use claviger_harness::dev_node::{DevBanner, start_dev_with_options, wait_for_banner};
+use claviger_harness::fixture::{TEST_KEY, encrypt, ensure_key, run_test};
 use claviger_harness::folder::Folder;
-use claviger_harness::load::client_of;
+use claviger_harness::load::new_client_for_nodes;
 use claviger_harness::pki::path;
 use claviger_harness::process::Process;
-use claviger_harness::stage::{WITNESS, alone, create, encrypt};
 use claviger_harness::tool::binary;
 use memchr::memmem;
 use std::fs;
@@ -17,16 +17,16 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-const TOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+const REPOSITORY_ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-fn development_node(folder: &Folder) -> (Process, Banner) {
-    let mut node = start_with(folder, &folder.join("node"), &["--short-periods"]).unwrap();
-    let banner = banner(folder, &mut node).unwrap();
+fn start_dev_node(folder: &Folder) -> (Process, DevBanner) {
+    let mut node = start_dev_with_options(folder, &folder.join("node"), &["--short-periods"]).unwrap();
+    let banner = wait_for_banner(folder, &mut node).unwrap();
     (node, banner)
 }
 
 /// Runs a script in the folder of a development node. It can call `admin`, `app`, and `refused TEXT COMMAND...`.
-fn shell(folder: &Folder, script: &str) {
+fn run_script(folder: &Folder, script: &str) {
     const FUNCTIONS: &str = r#"
         admin() ( . node/env && "$PROGRAM" "$@" )
         app() ( . node/env-app && "$PROGRAM" "$@" )
@@ -34,17 +34,21 @@ fn shell(folder: &Folder, script: &str) {
     "#;
     let mut bash = Command::new("bash");
     bash.args(["-euxo", "pipefail", "-c", &[FUNCTIONS, script].concat()]).current_dir(folder.path());
-    let ran =
-        bash.env("PROGRAM", binary("claviger").unwrap()).env("HOME", folder.path()).env("TOP", TOP).output().unwrap();
-    let said = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success(), "{}", &said[said.len().saturating_sub(2_000)..]);
+    let result = bash
+        .env("PROGRAM", binary("claviger").unwrap())
+        .env("HOME", folder.path())
+        .env("TOP", REPOSITORY_ROOT)
+        .output()
+        .unwrap();
+    let stderr = String::from_utf8_lossy(&result.stderr);
+    assert!(result.status.success(), "{}", &stderr[stderr.len().saturating_sub(2_000)..]);
 }
 
 #[test]
 fn openssl_agrees_with_imported_keys_and_weak_ones_are_refused() {
     let folder = Folder::new("openssl").unwrap();
-    let _node = development_node(&folder);
-    shell(
+    let _node = start_dev_node(&folder);
+    run_script(
         &folder,
         r#"
         admin key create wrapper -a rsa_oaep_4096_sha256_aes_256
@@ -111,10 +115,10 @@ fn openssl_agrees_with_imported_keys_and_weak_ones_are_refused() {
 }
 
 #[test]
-fn keys_of_other_tools_are_imported_or_the_advice_works() {
+fn keys_of_other_tools_import_directly_or_as_the_error_advises() {
     let folder = Folder::new("other-tools").unwrap();
-    let _node = development_node(&folder);
-    shell(
+    let _node = start_dev_node(&folder);
+    run_script(
         &folder,
         r#"
         admin key create wrapper -a rsa_oaep_4096_sha256_aes_256
@@ -158,9 +162,9 @@ print(kind.to_jwk(kind.prepare_key(sys.stdin.read())))' $1; }
 #[test]
 fn keys_that_were_stored_in_format_2_open_also_without_claviger() {
     let folder = Folder::new("format-2").unwrap();
-    shell(&folder, r#"tar -xzf "$TOP/tests/compat/format-2/keys.tar.gz""#);
-    let _node = development_node(&folder);
-    shell(
+    run_script(&folder, r#"tar -xzf "$TOP/tests/compat/format-2/keys.tar.gz""#);
+    let _node = start_dev_node(&folder);
+    run_script(
         &folder,
         r#"
         admin operator snapshot save --out now.snapshot
@@ -179,11 +183,11 @@ fn keys_that_were_stored_in_format_2_open_also_without_claviger() {
 
 /// The stored node has security keys, whose table is not among the shared ones of the state hash.
 #[test]
-fn the_independent_reader_opens_bound_streams_and_tells_keys_with_the_same_id_apart() {
+fn python_reader_opens_bound_streams_and_distinguishes_keys_with_one_id() {
     let folder = Folder::new("reader").unwrap();
-    shell(&folder, r#"tar -xzf "$TOP/tests/compat/format-2/security-keys.tar.gz""#);
-    let _node = development_node(&folder);
-    shell(
+    run_script(&folder, r#"tar -xzf "$TOP/tests/compat/format-2/security-keys.tar.gz""#);
+    let _node = start_dev_node(&folder);
+    run_script(
         &folder,
         r#"
         admin key create generated; admin key create wrapper -a rsa_oaep_4096_sha256_aes_256
@@ -207,11 +211,11 @@ fn the_independent_reader_opens_bound_streams_and_tells_keys_with_the_same_id_ap
 }
 
 #[test]
-fn what_was_stored_at_feature_level_7_opens() {
+fn data_stored_at_feature_level_7_still_opens() {
     let folder = Folder::new("format-3").unwrap();
-    shell(&folder, r#"tar -xzf "$TOP/tests/compat/format-3/level-7.tar.gz""#);
-    let _node = development_node(&folder);
-    shell(
+    run_script(&folder, r#"tar -xzf "$TOP/tests/compat/format-3/level-7.tar.gz""#);
+    let _node = start_dev_node(&folder);
+    run_script(
         &folder,
         r#"
         admin operator snapshot save --out now.snapshot
@@ -231,33 +235,35 @@ fn what_was_stored_at_feature_level_7_opens() {
 
 #[test]
 fn rsa_delays_neither_raft_nor_other_calls() {
-    alone(async {
-        let cluster = Cluster::start_open_with(3, "rsa", &[("CLAVIGERD_LIMITS_THREADS", "1")]).await.unwrap();
-        create(&cluster, WITNESS).await.unwrap();
-        let (name, (leader, _)) = ("tenants/default/keys/rsa", cluster.leader(None).await.unwrap());
+    run_test(async {
+        let cluster =
+            ProcessCluster::start_open_with_env(3, "rsa", &[("CLAVIGERD_LIMITS_THREADS", "1")]).await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
+        let (name, (leader, _)) = ("tenants/default/keys/rsa", cluster.wait_for_leader(None).await.unwrap());
         let tool = cluster.tool_at(leader, &cluster.administrator).unwrap();
         tool.must(&["key", "create", name, "--algorithm", "rsa_decrypt_oaep_4096_sha256"]).unwrap();
-        let client = client_of(&cluster, &[leader], &cluster.service).unwrap();
+        let client = new_client_for_nodes(&cluster, &[leader], &cluster.service).unwrap();
         let ciphertext = client.encrypt(name, "text", &[]).await.unwrap().ciphertext;
         // These share one stream.
         let together =
             futures_util::future::join_all((0..100).map(|_| client.decrypt(name, ciphertext.clone(), &[]))).await;
         assert!(together.into_iter().all(|clear| clear.unwrap().plaintext == "text"));
 
-        let (line, mut slow) = (cluster.line(leader, &cluster.service).await.unwrap(), tokio::task::JoinSet::new());
+        let (connection, mut slow) =
+            (cluster.connect(leader, &cluster.service).await.unwrap(), tokio::task::JoinSet::new());
         for _ in 0..BATCHES {
             let requests =
                 vec![
                     v1::DecryptRequest { name: name.into(), ciphertext: ciphertext.clone(), ..Default::default() };
                     10
                 ];
-            let mut crypto = line.crypto();
+            let mut crypto = connection.crypto();
             slow.spawn(
                 async move { crypto.batch_decrypt(v1::BatchDecryptRequest { requests, read: None }).await.unwrap() },
             );
         }
         // A write needs several turns of the leader's only thread. If batches ran there, at least one would run between two turns.
-        let (mut keys, mut writes) = (cluster.line(leader, &cluster.administrator).await.unwrap().keys(), 0);
+        let (mut keys, mut writes) = (cluster.connect(leader, &cluster.administrator).await.unwrap().keys(), 0);
         while !slow.is_empty() {
             keys.create_key(v1::CreateKeyRequest { name: format!("{name}-{writes}"), ..Default::default() })
                 .await
@@ -266,23 +272,23 @@ fn rsa_delays_neither_raft_nor_other_calls() {
             while slow.try_join_next().map(Result::unwrap).is_some() {}
         }
         assert!(writes > BATCHES / 2, "only {writes} writes beside {BATCHES} batches");
-        encrypt(&cluster, leader, WITNESS, b"still here").await.unwrap();
+        encrypt(&cluster, leader, TEST_KEY, b"still here").await.unwrap();
     });
 }
 
 const BATCHES: usize = 30;
 
 #[test]
-fn each_export_waits_for_custodians_and_an_import_does_where_new_rights_do() {
-    alone(async {
-        let cluster = Cluster::start_open(1, "export").await.unwrap();
+fn export_always_needs_approval_and_import_does_when_role_changes_do() {
+    run_test(async {
+        let cluster = ProcessCluster::start_open(1, "export").await.unwrap();
         let (tool, [to, out]) =
             (cluster.tool(&cluster.administrator), ["to.pem", "out"].map(|name| cluster.folder.join(name)));
         tool.must(&["key", "create", "free", "--exportable"]).unwrap();
         tool.must(&["key", "create", "to", "--algorithm", "rsa_decrypt_oaep_3072_sha256"]).unwrap();
         fs::write(&to, tool.must(&["key", "public", "to"]).unwrap().stdout).unwrap();
         let export = ["key", "export", "free", "--version", "1", "--to", path(&to), "-o", path(&out)];
-        approved(&cluster, &cluster.custodians[..THRESHOLD], &export).unwrap();
+        run_with_approvals(&cluster, &cluster.custodians[..THRESHOLD], &export).unwrap();
         fs::remove_file(&out).expect("it was exported");
         assert!(tool.run(&export).unwrap().stderr.contains("3 more custodians must approve") && !out.exists());
 
@@ -292,16 +298,16 @@ fn each_export_waits_for_custodians_and_an_import_does_where_new_rights_do() {
             .unwrap();
         fs::write(&out, [200; 32]).unwrap();
         let import = ["key", "import", "known", path(&out), "--algorithm", "aes_256_gcm", "--wrapping-key", "wrapper"];
-        approved(&cluster, &cluster.custodians[..2], &import).unwrap();
+        run_with_approvals(&cluster, &cluster.custodians[..2], &import).unwrap();
 
         // An export for a wrapping key can still be imported after that key was rotated, until its version is disabled.
         fs::write(&to, tool.must(&["key", "public", "wrapper"]).unwrap().stdout).unwrap();
         fs::remove_file(&out).unwrap();
-        approved(&cluster, &cluster.custodians[..THRESHOLD], &export).unwrap();
+        run_with_approvals(&cluster, &cluster.custodians[..THRESHOLD], &export).unwrap();
         tool.must(&["key", "rotate", "wrapper"]).unwrap();
         let import =
             |name| ["key", "import", name, path(&out), "--wrapped", "-a", "aes_256_gcm", "--wrapping-key", "wrapper"];
-        approved(&cluster, &cluster.custodians[..2], &import("moved")).unwrap();
+        run_with_approvals(&cluster, &cluster.custodians[..2], &import("moved")).unwrap();
         tool.must(&["key", "disable", "wrapper", "--version", "1"]).unwrap();
         assert!(tool.run(&import("late")).unwrap().stderr.contains("for a version that is not enabled"));
     });
@@ -317,8 +323,11 @@ fn is_in_any_file(folder: &Path, bytes: &[u8]) -> bool {
 #[test]
 fn destroyed_material_leaves_the_log_and_the_table_files() {
     let folder = Folder::new("destroyed").unwrap();
-    let (node, Banner { administrator, .. }) = development_node(&folder);
-    shell(&folder, "admin key create doomed --destroy-after 1s; admin operator snapshot save --out before.snapshot");
+    let (node, DevBanner { administrator, .. }) = start_dev_node(&folder);
+    run_script(
+        &folder,
+        "admin key create doomed --destroy-after 1s; admin operator snapshot save --out before.snapshot",
+    );
     // Find the only material record: its key has 49 bytes, and its ciphertext starts within the next 30.
     let snapshot = fs::read(folder.join("before.snapshot")).unwrap();
     let record = memmem::find(&snapshot, &[&[49, Table::Material as u8][..], &[0; 16]].concat()).unwrap();
@@ -343,8 +352,8 @@ fn destroyed_material_leaves_the_log_and_the_table_files() {
 #[test]
 fn pyjwt_accepts_each_token_with_the_key_set_from_before_the_last_rotation() {
     let folder = Folder::new("jwt").unwrap();
-    let _node = development_node(&folder);
-    shell(
+    let _node = start_dev_node(&folder);
+    run_script(
         &folder,
         r#"
         part() { basenc -w0 --base64url | tr -d =; }

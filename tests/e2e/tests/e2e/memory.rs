@@ -1,16 +1,16 @@
 //! Searches a node's memory as root: the keys are there while the node is open, and gone when it is sealed.
 
-use claviger_harness::canaries::{Canaries, Canary, work_out};
+use claviger_harness::canaries::{MemoryCanaries, MemoryCanary, derive_canaries};
 use claviger_harness::ceremony::open_share;
-use claviger_harness::cluster::Cluster;
-use claviger_harness::memory::search;
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::fixture::{TEST_KEY, encrypt, ensure_key, run_test};
+use claviger_harness::memory::search_memory;
 use claviger_harness::pki::path;
-use claviger_harness::stage::{WITNESS, alone, create, encrypt};
 use claviger_proto::v1::SealState;
 use std::io::Write;
 
 /// Whether this test may read another process' memory. In CI it must, or the test fails.
-fn may_search() -> bool {
+fn can_read_process_memory() -> bool {
     let root = rustix::process::geteuid().is_root();
     assert!(root || std::env::var("CI").as_deref() != Ok("true"), "CI=true, and memory is not searched without root");
     if !root {
@@ -19,26 +19,26 @@ fn may_search() -> bool {
     root
 }
 
-fn pid(cluster: &Cluster, node: u64) -> u32 {
+fn node_pid(cluster: &ProcessCluster, node: u64) -> u32 {
     cluster.node(node).unwrap().pid().unwrap()
 }
 
 /// The canaries that occur in a node's memory, with their addresses.
-fn found(cluster: &Cluster, node: u64, canaries: &[&Canary]) -> Vec<(&'static str, Vec<u64>)> {
+fn find_canaries(cluster: &ProcessCluster, node: u64, canaries: &[&MemoryCanary]) -> Vec<(&'static str, Vec<u64>)> {
     let wanted: Vec<_> = canaries.iter().map(|canary| canary.bytes).collect();
-    let places = search(pid(cluster, node), &wanted).unwrap();
+    let places = search_memory(node_pid(cluster, node), &wanted).unwrap();
     canaries.iter().map(|canary| canary.name).zip(places).filter(|(_, places)| !places.is_empty()).collect()
 }
 
 /// A node's command line, environment and log, concatenated.
-fn shown(cluster: &Cluster, node: u64) -> Vec<u8> {
-    let of_process = ["cmdline", "environ"].map(|file| format!("/proc/{}/{file}", pid(cluster, node)));
-    let log = cluster.node(node).unwrap().log().unwrap().into_bytes();
+fn read_cmdline_environ_and_log(cluster: &ProcessCluster, node: u64) -> Vec<u8> {
+    let of_process = ["cmdline", "environ"].map(|file| format!("/proc/{}/{file}", node_pid(cluster, node)));
+    let log = cluster.node(node).unwrap().read_log().unwrap().into_bytes();
     of_process.iter().map(|file| std::fs::read(file).unwrap()).chain([log]).flatten().collect()
 }
 
 /// The encodings in which a secret could leak: raw, hexadecimal, base64, and Rust's `Debug` of bytes.
-fn written(bytes: &[u8]) -> Vec<Vec<u8>> {
+fn leak_encodings(bytes: &[u8]) -> Vec<Vec<u8>> {
     let base64 = |table: [u8; 2]| {
         let digits = (b'A'..=b'Z').chain(b'a'..=b'z').chain(b'0'..=b'9').chain(table).collect::<Vec<u8>>();
         let of_three = |three: &[u8]| {
@@ -55,14 +55,14 @@ fn written(bytes: &[u8]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn the_tool_says_of_nodes_on_this_host_what_is_so() {
-    alone(async {
-        let cluster = Cluster::start(3, "diagnose").await.unwrap();
-        let said = cluster.tool(&cluster.operator).run(&["--output", "json", "operator", "diagnose"]).unwrap();
-        let nodes = said.json().unwrap()["nodes"].as_array().unwrap().clone();
+fn diagnose_reports_the_actual_hardening_of_local_nodes() {
+    run_test(async {
+        let cluster = ProcessCluster::start(3, "diagnose").await.unwrap();
+        let result = cluster.tool(&cluster.operator).run(&["--output", "json", "operator", "diagnose"]).unwrap();
+        let nodes = result.json().unwrap()["nodes"].as_array().unwrap().clone();
         let mut missing = false;
         for node in 1..=3 {
-            let pid = pid(&cluster, node);
+            let pid = node_pid(&cluster, node);
             let measures = &nodes.iter().find(|one| one["pid"] == pid).expect("it is found")["measures"];
             let good = |what: &str| {
                 let found = measures.as_array().unwrap().iter().find(|one| one["measure"] == what);
@@ -78,25 +78,25 @@ fn the_tool_says_of_nodes_on_this_host_what_is_so() {
             );
             missing |= measures.as_array().unwrap().iter().any(|one| one["good"] == false);
         }
-        assert_eq!(said.code, i32::from(missing), "{}", said.text());
+        assert_eq!(result.code, i32::from(missing), "{}", result.text());
     });
 }
 
 #[test]
 fn keys_are_in_memory_while_a_node_is_open_and_gone_when_it_is_sealed() {
-    if !may_search() {
+    if !can_read_process_memory() {
         return;
     }
-    alone(async {
-        let cluster = Cluster::start_open(3, "memory").await.unwrap();
-        create(&cluster, WITNESS).await.unwrap();
+    run_test(async {
+        let cluster = ProcessCluster::start_open(3, "memory").await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
         let snapshot = cluster.folder.join("state.snapshot");
         cluster.tool(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&snapshot)]).unwrap();
-        let Canaries { unsealing, held } = work_out(&cluster, &snapshot, WITNESS).unwrap();
-        let all: Vec<&Canary> = held.iter().chain([&unsealing]).collect();
+        let MemoryCanaries { unsealing, held } = derive_canaries(&cluster, &snapshot, TEST_KEY).unwrap();
+        let all: Vec<&MemoryCanary> = held.iter().chain([&unsealing]).collect();
         for node in 1..=3 {
-            encrypt(&cluster, node, WITNESS, b"so that its key is there").await.unwrap();
-            let open = found(&cluster, node, &all);
+            encrypt(&cluster, node, TEST_KEY, b"so that its key is there").await.unwrap();
+            let open = find_canaries(&cluster, node, &all);
             let names: Vec<_> = open.iter().map(|(name, _)| *name).collect();
             let meant: Vec<_> = held.iter().map(|canary| canary.name).collect();
             assert_eq!(names, meant, "node {node}: an open node has its keys, but never the unsealing secret");
@@ -105,16 +105,16 @@ fn keys_are_in_memory_while_a_node_is_open_and_gone_when_it_is_sealed() {
             // The command returns after the keys are wiped.
             cluster.tool_at(node, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
         }
-        cluster.settled("sealed", |nodes| nodes.iter().all(|n| n.state() == SealState::Sealed)).await.unwrap();
-        let share = |custodian| open_share(custodian, &cluster.share(custodian)).unwrap().to_payload();
-        let last = |payload: &[u8]| Canary { name: "a share", bytes: *payload.last_chunk().unwrap() };
-        let shares: Vec<Canary> = cluster.custodians.iter().map(|one| last(share(one).expose())).collect();
-        let all: Vec<&Canary> = all.into_iter().chain(&shares).collect();
+        cluster.wait_for_nodes("sealed", |nodes| nodes.iter().all(|n| n.state() == SealState::Sealed)).await.unwrap();
+        let share = |custodian| open_share(custodian, &cluster.share_path(custodian)).unwrap().to_payload();
+        let last = |payload: &[u8]| MemoryCanary { name: "a share", bytes: *payload.last_chunk().unwrap() };
+        let shares: Vec<MemoryCanary> = cluster.custodians.iter().map(|one| last(share(one).expose())).collect();
+        let all: Vec<&MemoryCanary> = all.into_iter().chain(&shares).collect();
         for node in 1..=3 {
-            assert_eq!(found(&cluster, node, &all), [], "left in the memory of node {node}, which is sealed");
-            let shown = shown(&cluster, node);
+            assert_eq!(find_canaries(&cluster, node, &all), [], "left in the memory of node {node}, which is sealed");
+            let shown = read_cmdline_environ_and_log(&cluster, node);
             for (canary, form) in
-                all.iter().flat_map(|canary| written(&canary.bytes).into_iter().map(move |f| (canary, f)))
+                all.iter().flat_map(|canary| leak_encodings(&canary.bytes).into_iter().map(move |f| (canary, f)))
             {
                 assert!(!shown.windows(form.len()).any(|window| window == form), "{} is shown", canary.name);
             }

@@ -1,58 +1,70 @@
 //! Invalid configurations: all errors are reported at once with file, line and key, before the node touches anything.
 
-use claviger_harness::cluster::Cluster;
-use claviger_harness::stage::alone;
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::fixture::run_test;
 use claviger_harness::tool::binary;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-fn clavigerd(verb: &str, config: &Path) -> Output {
+fn run_clavigerd(verb: &str, config: &Path) -> Output {
     Command::new(binary("clavigerd").unwrap()).arg(verb).arg("--config").arg(config).output().unwrap()
 }
 
 /// Asserts that `check` and `run` both refuse the configuration `text` with the `expected` messages, and create no data
 /// folder.
-fn refused(cluster: &Cluster, text: &str, words: &[&str]) {
+fn assert_config_refused(cluster: &ProcessCluster, text: &str, expected: &[&str]) {
     let node = &cluster.nodes[0];
-    let file = node.config().with_file_name("bad.toml");
+    let file = node.config_path().with_file_name("bad.toml");
     std::fs::write(&file, text).unwrap();
     for verb in ["check", "run"] {
-        let out = clavigerd(verb, &file);
-        let said = String::from_utf8_lossy(&out.stderr).into_owned();
-        assert_eq!(out.status.code(), Some(1), "{verb}: {said}");
-        for word in words {
-            assert!(said.contains(word), "{verb} does not say {word:?}: {said}");
+        let out = run_clavigerd(verb, &file);
+        let output = String::from_utf8_lossy(&out.stderr).into_owned();
+        assert_eq!(out.status.code(), Some(1), "{verb}: {output}");
+        for part in expected {
+            assert!(output.contains(part), "{verb} does not say {part:?}: {output}");
         }
     }
     assert!(!node.settings.data.exists(), "a refused configuration made a data folder");
-    let good = clavigerd("check", &node.config());
+    let good = run_clavigerd("check", &node.config_path());
     assert_eq!(good.status.code(), Some(0), "{}", String::from_utf8_lossy(&good.stderr));
 }
 
-fn line_of(text: &str, part: &str) -> String {
+fn location_in_config(text: &str, part: &str) -> String {
     let number = text.lines().position(|l| l.contains(part)).unwrap() + 1;
     format!("bad.toml:{number}")
 }
 
 #[test]
 fn refuses_a_configuration_with_a_typo() {
-    alone(async {
-        let cluster = Cluster::prepare(3, "config").unwrap();
+    run_test(async {
+        let cluster = ProcessCluster::prepare(3, "config").unwrap();
         let good = cluster.nodes[0].settings.to_toml();
         let typo = good.replace("data_dir", "data_dri");
-        refused(&cluster, &typo, &[&line_of(&typo, "data_dri"), "node.data_dri", "did you mean node.data_dir"]);
+        assert_config_refused(
+            &cluster,
+            &typo,
+            &[&location_in_config(&typo, "data_dri"), "node.data_dri", "did you mean node.data_dir"],
+        );
         let section = good.replace("[founders]", "[fuonders]");
-        refused(&cluster, &section, &[&line_of(&section, "administrators = "), "did you mean founders.administrators"]);
+        assert_config_refused(
+            &cluster,
+            &section,
+            &[&location_in_config(&section, "administrators = "), "did you mean founders.administrators"],
+        );
         let kind = good.replace("id = 1", "id = \"one\"");
-        refused(&cluster, &kind, &[&line_of(&kind, "id = \"one\""), "node.id", "a whole number"]);
+        assert_config_refused(
+            &cluster,
+            &kind,
+            &[&location_in_config(&kind, "id = \"one\""), "node.id", "a whole number"],
+        );
         let syntax = good.replace("[listen]", "[listen");
-        refused(&cluster, &syntax, &["bad.toml:", "not TOML"]);
+        assert_config_refused(&cluster, &syntax, &["bad.toml:", "not TOML"]);
         let two = good.replace("data_dir", "data_dri").replace("kind = \"custodians\"", "kind = \"nobody\"");
-        refused(&cluster, &two, &["node.data_dri", "unseal.kind", "custodians, static"]);
+        assert_config_refused(&cluster, &two, &["node.data_dri", "unseal.kind", "custodians, static"]);
         let variable = Command::new(binary("clavigerd").unwrap())
             .args(["check", "--config"])
-            .arg(cluster.nodes[0].config())
+            .arg(cluster.nodes[0].config_path())
             .env("CLAVIGERD_NODE_IDD", "2")
             .output()
             .unwrap();
@@ -63,30 +75,30 @@ fn refuses_a_configuration_with_a_typo() {
 
 #[test]
 fn refuses_files_that_are_missing_or_readable_by_others() {
-    alone(async {
-        let cluster = Cluster::prepare(3, "files").unwrap();
+    run_test(async {
+        let cluster = ProcessCluster::prepare(3, "files").unwrap();
         let good = cluster.nodes[0].settings.to_toml();
         let missing = good.replace("node-1.crt", "node-9.crt");
-        refused(&cluster, &missing, &["node-9.crt"]);
+        assert_config_refused(&cluster, &missing, &["node-9.crt"]);
         let key = &cluster.nodes[0].settings.callers.1.key;
         std::fs::set_permissions(key, PermissionsExt::from_mode(0o644)).unwrap();
-        let file = cluster.nodes[0].config();
+        let file = cluster.nodes[0].config_path();
         for verb in ["check", "run"] {
-            let out = clavigerd(verb, &file);
-            let said = String::from_utf8_lossy(&out.stderr).into_owned();
-            assert_eq!(out.status.code(), Some(1), "{verb}: {said}");
-            assert!(said.contains("node-1.key"), "{verb} does not name the file: {said}");
+            let out = run_clavigerd(verb, &file);
+            let output = String::from_utf8_lossy(&out.stderr).into_owned();
+            assert_eq!(out.status.code(), Some(1), "{verb}: {output}");
+            assert!(output.contains("node-1.key"), "{verb} does not name the file: {output}");
         }
         std::fs::set_permissions(key, PermissionsExt::from_mode(0o600)).unwrap();
-        assert_eq!(clavigerd("check", &file).status.code(), Some(0));
+        assert_eq!(run_clavigerd("check", &file).status.code(), Some(0));
     });
 }
 
 #[test]
 fn a_checked_configuration_shows_no_secret() {
-    alone(async {
-        let cluster = Cluster::prepare(3, "shown").unwrap();
-        let out = clavigerd("check", &cluster.nodes[0].config());
+    run_test(async {
+        let cluster = ProcessCluster::prepare(3, "shown").unwrap();
+        let out = run_clavigerd("check", &cluster.nodes[0].config_path());
         let shown = String::from_utf8_lossy(&out.stdout).into_owned();
         assert_eq!(out.status.code(), Some(0));
         assert!(shown.contains("node-1.key"), "the effective configuration names the key file: {shown}");

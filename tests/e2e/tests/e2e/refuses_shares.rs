@@ -3,117 +3,124 @@
 
 use claviger_core::custody::share::{Share, ShareContext};
 use claviger_core::secret::Secret32;
-use claviger_harness::ceremony::{Guest, drbg, flipped, open_share};
-use claviger_harness::cluster::{Cluster, THRESHOLD};
-use claviger_harness::people::Custodian;
-use claviger_harness::proxy::Proxy;
-use claviger_harness::stage::{Stage, State, alone, valid_calls};
-use claviger_harness::wire::refusal;
+use claviger_harness::ceremony::{CeremonyParticipant, flip_last_bit, new_drbg, open_share};
+use claviger_harness::cluster::{ProcessCluster, THRESHOLD};
+use claviger_harness::connection::code_and_reason;
+use claviger_harness::custodian::TestCustodian;
+use claviger_harness::fixture::{SharedCluster, VisibleState, check_round_trip, run_test};
+use claviger_harness::proxy::MitmProxy;
 use claviger_proto::v1::{
     BeginUnsealRequest, NodeStatus, OfferShareRequest, OfferShareResponse, SealAllRequest, SealState,
 };
 use tonic::{Code, Status};
 
 /// How often a caller repeats `BeginUnseal` to try to disrupt the running ceremony.
-const CEREMONIES: u64 = 30;
+const BEGIN_UNSEAL_ATTEMPTS: u64 = 30;
 
-static STAGE: Stage = Stage::new("shares");
+static CLUSTER: SharedCluster = SharedCluster::new("shares");
 
-fn all_sealed(nodes: &[NodeStatus]) -> bool {
+fn are_all_sealed(nodes: &[NodeStatus]) -> bool {
     nodes.iter().all(|n| n.state() == SealState::Sealed)
 }
 
-async fn seal_all(cluster: &Cluster) {
-    let operator = cluster.line(2, &cluster.operator).await.unwrap();
+async fn seal_all(cluster: &ProcessCluster) {
+    let operator = cluster.connect(2, &cluster.operator).await.unwrap();
     operator.seal().seal_all(SealAllRequest {}).await.unwrap();
-    cluster.settled("sealed", all_sealed).await.unwrap();
+    cluster.wait_for_nodes("sealed", are_all_sealed).await.unwrap();
 }
 
 /// Seals all nodes, runs `test`, opens with three valid shares, and asserts that the state is unchanged.
-fn while_sealed(test: impl AsyncFnOnce(&mut Cluster)) {
-    STAGE.play(async |cluster| {
-        let before = State::read(cluster).await.unwrap();
+fn run_while_sealed(test: impl AsyncFnOnce(&mut ProcessCluster)) {
+    CLUSTER.run(async |cluster| {
+        let before = VisibleState::read(cluster).await.unwrap();
         seal_all(cluster).await;
         test(cluster).await;
-        assert!(all_sealed(&cluster.status().await.unwrap().nodes), "a wrong share opened something");
+        assert!(are_all_sealed(&cluster.status().await.unwrap().nodes), "a wrong share opened something");
         cluster.open().await.unwrap();
-        assert_eq!(before, State::read(cluster).await.unwrap(), "a refusal changed something");
-        valid_calls(cluster).await.unwrap();
+        assert_eq!(before, VisibleState::read(cluster).await.unwrap(), "a refusal changed something");
+        check_round_trip(cluster).await.unwrap();
     });
 }
 
-fn own(cluster: &Cluster, custodian: &Custodian) -> Share {
-    open_share(custodian, &cluster.share(custodian)).unwrap()
+fn decrypt_own_share(cluster: &ProcessCluster, custodian: &TestCustodian) -> Share {
+    open_share(custodian, &cluster.share_path(custodian)).unwrap()
 }
 
 /// Asserts that the share was refused with a message that names its bearer and contains `expected`.
-fn refused(answer: Result<OfferShareResponse, Status>, bearer: &Custodian, why: &str) {
+fn assert_share_refused(answer: Result<OfferShareResponse, Status>, bearer: &TestCustodian, expected: &str) {
     let status = answer.expect_err("a wrong share was accepted");
-    assert_eq!(refusal::<()>(Err(status.clone())), Some((Code::InvalidArgument, "share".into())));
+    assert_eq!(code_and_reason::<()>(Err(status.clone())), Some((Code::InvalidArgument, "share".into())));
     assert!(status.message().contains(&bearer.uri()), "the bearer is not named: {}", status.message());
-    assert!(status.message().contains(why), "wanted {why:?}: {}", status.message());
+    assert!(status.message().contains(expected), "wanted {expected:?}: {}", status.message());
 }
 
 #[test]
 fn refuses_a_flipped_share() {
-    while_sealed(async |cluster| {
+    run_while_sealed(async |cluster| {
         let ben = cluster.custodians[1].clone();
-        let guest = Guest::arrive(cluster, 1, &ben).await.unwrap();
-        let forged = flipped(&own(cluster, &ben)).unwrap();
-        refused(guest.offer(&forged).await.unwrap(), &ben, "not the share that was dealt");
+        let participant = CeremonyParticipant::join(cluster, 1, &ben).await.unwrap();
+        let forged = flip_last_bit(&decrypt_own_share(cluster, &ben)).unwrap();
+        assert_share_refused(participant.offer(&forged).await.unwrap(), &ben, "not the share that was dealt");
         // The valid share is still accepted afterwards.
-        let progress = guest.offer(&own(cluster, &ben)).await.unwrap().unwrap();
+        let progress = participant.offer(&decrypt_own_share(cluster, &ben)).await.unwrap().unwrap();
         assert_eq!(progress.ceremony.unwrap().accepted.len(), 1);
     });
 }
 
 #[test]
-fn refuses_a_sealed_share_that_was_flipped_or_cut() {
-    while_sealed(async |cluster| {
+fn refuses_a_sealed_share_that_was_flipped_or_truncated() {
+    run_while_sealed(async |cluster| {
         let ada = cluster.custodians[0].clone();
-        let guest = Guest::arrive(cluster, 1, &ada).await.unwrap();
-        let good = guest.offering(&own(cluster, &ada)).unwrap();
+        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
+        let good = participant.build_offer(&decrypt_own_share(cluster, &ada)).unwrap();
         for at in [0, 40, 1_119, good.sealed_share.len() - 1] {
             let mut sealed = good.sealed_share.to_vec();
             sealed[at] ^= 0x10;
             let bad = OfferShareRequest { sealed_share: sealed.into(), ..good.clone() };
-            refused(guest.send(bad).await, &ada, "not encrypted to this ceremony's key");
+            assert_share_refused(participant.send_offer(bad).await, &ada, "not encrypted to this ceremony's key");
         }
         for length in [0, 1, 1_120, good.sealed_share.len() - 1] {
             let sealed_share = good.sealed_share.slice(..length);
             let bad = OfferShareRequest { sealed_share, ..good.clone() };
-            refused(guest.send(bad).await, &ada, "not encrypted to this ceremony's key");
+            assert_share_refused(participant.send_offer(bad).await, &ada, "not encrypted to this ceremony's key");
         }
         let mut proof = good.proof.to_vec();
         proof[5] ^= 1;
         let bad = OfferShareRequest { proof: proof.into(), ..good.clone() };
-        refused(guest.send(bad).await, &ada, "the proof was not made with this share");
+        assert_share_refused(participant.send_offer(bad).await, &ada, "the proof was not made with this share");
     });
 }
 
 #[test]
 fn refuses_a_duplicate_share() {
-    while_sealed(async |cluster| {
+    run_while_sealed(async |cluster| {
         let ada = cluster.custodians[0].clone();
-        let guest = Guest::arrive(cluster, 1, &ada).await.unwrap();
-        guest.offer(&own(cluster, &ada)).await.unwrap().unwrap();
-        refused(guest.offer(&own(cluster, &ada)).await.unwrap(), &ada, "accepted before");
+        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
+        participant.offer(&decrypt_own_share(cluster, &ada)).await.unwrap().unwrap();
+        assert_share_refused(
+            participant.offer(&decrypt_own_share(cluster, &ada)).await.unwrap(),
+            &ada,
+            "accepted before",
+        );
     });
 }
 
 #[test]
-fn refuses_what_was_taken_on_its_way_to_an_earlier_ceremony() {
-    while_sealed(async |cluster| {
+fn refuses_an_offer_replayed_from_an_earlier_ceremony() {
+    run_while_sealed(async |cluster| {
         let ada = cluster.custodians[0].clone();
-        let guest = Guest::arrive(cluster, 1, &ada).await.unwrap();
-        let taken = guest.offering(&own(cluster, &ada)).unwrap();
+        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
+        let taken = participant.build_offer(&decrypt_own_share(cluster, &ada)).unwrap();
         cluster.open().await.unwrap();
         seal_all(cluster).await;
-        let guest = Guest::arrive(cluster, 1, &ada).await.unwrap();
-        assert_eq!(refusal(guest.send(taken.clone()).await), Some((Code::NotFound, "no_ceremony".into())));
-        let ceremony = guest.offering(&own(cluster, &ada)).unwrap().ceremony;
-        refused(
-            guest.send(OfferShareRequest { ceremony, ..taken }).await,
+        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
+        assert_eq!(
+            code_and_reason(participant.send_offer(taken.clone()).await),
+            Some((Code::NotFound, "no_ceremony".into()))
+        );
+        let ceremony = participant.build_offer(&decrypt_own_share(cluster, &ada)).unwrap().ceremony;
+        assert_share_refused(
+            participant.send_offer(OfferShareRequest { ceremony, ..taken }).await,
             &ada,
             "not encrypted to this ceremony's key",
         );
@@ -121,69 +128,79 @@ fn refuses_what_was_taken_on_its_way_to_an_earlier_ceremony() {
 }
 
 #[test]
-fn refuses_somebody_elses_share() {
-    while_sealed(async |cluster| {
+fn refuses_another_custodians_share() {
+    run_while_sealed(async |cluster| {
         let (ada, ben) = (cluster.custodians[0].clone(), cluster.custodians[1].clone());
-        let guest = Guest::arrive(cluster, 1, &ada).await.unwrap();
-        refused(guest.offer(&own(cluster, &ben)).await.unwrap(), &ada, "another custodian holds");
+        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
+        assert_share_refused(
+            participant.offer(&decrypt_own_share(cluster, &ben)).await.unwrap(),
+            &ada,
+            "another custodian holds",
+        );
     });
 }
 
 #[test]
 fn refuses_a_share_of_another_cluster() {
-    while_sealed(async |cluster| {
+    run_while_sealed(async |cluster| {
         let ada = cluster.custodians[0].clone();
-        let guest = Guest::arrive(cluster, 1, &ada).await.unwrap();
-        let mine = own(cluster, &ada);
+        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
+        let mine = decrypt_own_share(cluster, &ada);
         let lineage = claviger_core::name::Lineage([7; 32]);
         let context = ShareContext::new(lineage, mine.context().region().clone(), 1, 3, 5).unwrap();
-        let foreign = Share::new(context, mine.index(), Secret32::of(drbg().unwrap().fresh())).unwrap();
-        refused(guest.offer(&foreign).await.unwrap(), &ada, "an older or a newer share");
+        let foreign = Share::new(context, mine.index(), Secret32::from_fresh(new_drbg().unwrap().fresh())).unwrap();
+        assert_share_refused(participant.offer(&foreign).await.unwrap(), &ada, "an older or a newer share");
     });
 }
 
 #[test]
-fn refuses_a_share_from_somebody_who_holds_none() {
-    while_sealed(async |cluster| {
+fn refuses_a_ceremony_to_a_custodian_without_a_share() {
+    run_while_sealed(async |cluster| {
         let mallory = cluster.callers.issue("custodian", "mallory").unwrap();
-        let line = cluster.line(1, &mallory).await.unwrap();
-        let answer = refusal(line.seal().begin_unseal(BeginUnsealRequest {}).await);
+        let connection = cluster.connect(1, &mallory).await.unwrap();
+        let answer = code_and_reason(connection.seal().begin_unseal(BeginUnsealRequest {}).await);
         assert_eq!(answer, Some((Code::PermissionDenied, "denied".into())));
     });
 }
 
 #[test]
-fn refuses_a_share_that_somebody_between_has_taken() {
-    while_sealed(async |cluster| {
+fn refuses_a_share_relayed_by_a_man_in_the_middle() {
+    run_while_sealed(async |cluster| {
         let (ada, ben) = (cluster.custodians[0].clone(), cluster.custodians[1].clone());
         let node = cluster.node(1).unwrap().address();
-        let proxy = Proxy::before(node, &cluster.callers, &ben.credentials).await.unwrap();
-        let share = cluster.share(&ada);
+        let proxy = MitmProxy::start(node, &cluster.callers, &ben.credentials).await.unwrap();
+        let share = cluster.share_path(&ada);
         let (address, bearer) = (proxy.address, ada.clone());
-        let offered = tokio::task::spawn_blocking(move || bearer.offer(address, &share).unwrap()).await.unwrap();
+        let offered = tokio::task::spawn_blocking(move || bearer.offer_share(address, &share).unwrap()).await.unwrap();
         assert!(offered.code == 1 && offered.stderr.contains("another custodian holds"), "{}", offered.stderr);
-        let (secret, heard) = (own(cluster, &ada).to_payload(), proxy.heard());
+        let (secret, traffic) = (decrypt_own_share(cluster, &ada).to_payload(), proxy.recorded_traffic());
         // A sealed share alone is longer than a kilobyte.
-        assert!(heard.len() > 2_000, "only {} bytes went by", heard.len());
-        assert!(!heard.windows(32).any(|window| secret.expose().ends_with(window)), "the share went by in clear");
-        let came = Guest::arrive(cluster, 1, &ben).await.unwrap().offer(&own(cluster, &ben)).await.unwrap().unwrap();
-        assert_eq!(came.ceremony.unwrap().accepted.len(), 1, "only ben's share counts");
+        assert!(traffic.len() > 2_000, "only {} bytes went by", traffic.len());
+        assert!(!traffic.windows(32).any(|window| secret.expose().ends_with(window)), "the share went by in clear");
+        let response = CeremonyParticipant::join(cluster, 1, &ben)
+            .await
+            .unwrap()
+            .offer(&decrypt_own_share(cluster, &ben))
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(response.ceremony.unwrap().accepted.len(), 1, "only ben's share counts");
     });
 }
 
 #[test]
 fn refuses_to_begin_a_second_ceremony_however_often_it_is_asked() {
-    while_sealed(async |cluster| {
-        let stranger = cluster.line(1, &cluster.service).await.unwrap();
-        for _ in 0..CEREMONIES {
-            let answer = refusal(stranger.seal().begin_unseal(BeginUnsealRequest {}).await);
+    run_while_sealed(async |cluster| {
+        let stranger = cluster.connect(1, &cluster.service).await.unwrap();
+        for _ in 0..BEGIN_UNSEAL_ATTEMPTS {
+            let answer = code_and_reason(stranger.seal().begin_unseal(BeginUnsealRequest {}).await);
             assert_eq!(answer, Some((Code::PermissionDenied, "denied".into())));
         }
         let ben = cluster.custodians[1].clone();
-        let guest = Guest::arrive(cluster, 1, &ben).await.unwrap();
-        guest.offer(&own(cluster, &ben)).await.unwrap().unwrap();
-        for n in 0..CEREMONIES {
-            let operator = cluster.line(1 + n % 3, &cluster.operator).await.unwrap();
+        let participant = CeremonyParticipant::join(cluster, 1, &ben).await.unwrap();
+        participant.offer(&decrypt_own_share(cluster, &ben)).await.unwrap().unwrap();
+        for n in 0..BEGIN_UNSEAL_ATTEMPTS {
+            let operator = cluster.connect(1 + n % 3, &cluster.operator).await.unwrap();
             let begun = operator.seal().begin_unseal(BeginUnsealRequest {}).await.unwrap().into_inner();
             assert_eq!(begun.ceremony.unwrap().accepted.len(), 1, "it is still the ceremony that has ben's share");
         }
@@ -191,11 +208,11 @@ fn refuses_to_begin_a_second_ceremony_however_often_it_is_asked() {
 }
 
 #[test]
-fn refuses_to_open_with_too_few() {
-    while_sealed(async |cluster| {
+fn refuses_to_open_with_too_few_shares() {
+    run_while_sealed(async |cluster| {
         for custodian in &cluster.custodians[..THRESHOLD - 1] {
-            let guest = Guest::arrive(cluster, 1, custodian).await.unwrap();
-            let answer = guest.offer(&own(cluster, custodian)).await.unwrap().unwrap();
+            let participant = CeremonyParticipant::join(cluster, 1, custodian).await.unwrap();
+            let answer = participant.offer(&decrypt_own_share(cluster, custodian)).await.unwrap().unwrap();
             assert!(!answer.opened && answer.opened_nodes.is_empty());
         }
         let status = cluster.status().await.unwrap();
@@ -205,11 +222,11 @@ fn refuses_to_open_with_too_few() {
 
 #[test]
 fn refuses_share_files_that_were_changed() {
-    alone(async {
-        let cluster = Cluster::start(3, "files").await.unwrap();
-        cluster.init().unwrap();
+    run_test(async {
+        let cluster = ProcessCluster::start(3, "files").await.unwrap();
+        cluster.initialize().unwrap();
         let ada = &cluster.custodians[0];
-        let (file, bad) = (cluster.share(ada), cluster.folder.join("bad.share"));
+        let (file, bad) = (cluster.share_path(ada), cluster.folder.join("bad.share"));
         let text = std::fs::read_to_string(&file).unwrap();
         let changes: [(&str, String); 5] = [
             ("cut", text[..text.len() / 2].into()),
@@ -221,10 +238,10 @@ fn refuses_share_files_that_were_changed() {
         for (what, changed) in changes {
             assert_ne!(changed, text, "{what} changes nothing");
             std::fs::write(&bad, changed).unwrap();
-            let ran = ada.offer(cluster.nodes[0].address(), &bad).unwrap();
-            assert_eq!(ran.code, 1, "{what}: {}", ran.stderr);
+            let result = ada.offer_share(cluster.nodes[0].address(), &bad).unwrap();
+            assert_eq!(result.code, 1, "{what}: {}", result.stderr);
         }
-        let theirs = ada.offer(cluster.nodes[0].address(), &cluster.share(&cluster.custodians[1])).unwrap();
+        let theirs = ada.offer_share(cluster.nodes[0].address(), &cluster.share_path(&cluster.custodians[1])).unwrap();
         assert_eq!(theirs.code, 1, "somebody else's file opens with one's own key: {}", theirs.stderr);
         cluster.open().await.unwrap();
     });

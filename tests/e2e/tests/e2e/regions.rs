@@ -2,33 +2,33 @@
 //! switch.
 
 use claviger_harness::attempts;
-use claviger_harness::cluster::{Cluster, SETTLED_WITHIN, THRESHOLD};
-use claviger_harness::load::{client, client_of, keep_creating};
+use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN, THRESHOLD};
+use claviger_harness::fixture::{TEST_KEY, decrypt_as, encrypt, ensure_key, run_test};
+use claviger_harness::load::{new_client, new_client_for_nodes, spawn_create_key_worker};
 use claviger_harness::ports;
 use claviger_harness::process::LOOK_EVERY;
 use claviger_harness::recovery;
-use claviger_harness::regions::{Region, Regions};
-use claviger_harness::stage::{WITNESS, alone, create, decrypt_as, encrypt};
+use claviger_harness::regions::{Regions, SimulatedRegion};
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_list_of_nodes_says_where_each_stands_also_when_it_is_gone() {
-    alone(async {
-        let mut cluster = Cluster::prepare(3, "regions").unwrap();
+fn member_list_shows_locations_even_of_unreachable_nodes() {
+    run_test(async {
+        let mut cluster = ProcessCluster::prepare(3, "regions").unwrap();
         for (node, location) in [(1, "eu-west"), (3, "us-east")] {
             let environment = &mut cluster.node_mut(node).unwrap().environment;
             environment.push(("CLAVIGERD_NODE_LOCATION".into(), location.into()));
         }
         cluster.start_nodes().await.unwrap();
-        cluster.init().unwrap();
+        cluster.initialize().unwrap();
         cluster.open().await.unwrap();
-        cluster.give_roles().await.unwrap();
-        create(&cluster, WITNESS).await.unwrap();
+        cluster.grant_default_roles().await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
 
         let tool = cluster.tool_at(1, &cluster.operator).unwrap();
         let located = |verb: &str, nodes: &str| {
-            let said = tool.run(&["--output", "json", "operator", verb]).unwrap().json().unwrap();
-            let nodes = said.pointer(nodes).unwrap().as_array().unwrap().clone();
+            let output = tool.run(&["--output", "json", "operator", verb]).unwrap().json().unwrap();
+            let nodes = output.pointer(nodes).unwrap().as_array().unwrap().clone();
             nodes.iter().map(|node| node["location"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
         };
         let begun = Instant::now();
@@ -46,7 +46,7 @@ fn a_list_of_nodes_says_where_each_stands_also_when_it_is_gone() {
         let far = cluster.node(2).unwrap().address();
         let addresses = format!("{},{};{far}", cluster.node(3).unwrap().address(), ports::free().unwrap());
         let tool = cluster.tool(&cluster.service).with("CLAVIGER_ADDR", addresses);
-        let sealed = tool.run_with(&["encrypt", "--key", WITNESS], b"from afar").unwrap();
+        let sealed = tool.run_with_input(&["encrypt", "--key", TEST_KEY], b"from afar").unwrap();
         assert_eq!(sealed.code, 0, "{}", sealed.stderr);
     });
 }
@@ -56,16 +56,16 @@ const FAR_MS: u64 = 150;
 
 #[test]
 fn a_node_on_another_continent_follows_and_answers() {
-    alone(async {
+    run_test(async {
         let (mut cluster, mut regions) = Regions::start("continents", Vec::new()).await.unwrap();
-        regions.distance.set_round_trip_ms(FAR_MS);
-        regions.join(&mut cluster, Region::Second, &[4]).await.unwrap();
-        create(&cluster, WITNESS).await.unwrap();
-        let sealed = encrypt(&cluster, 1, WITNESS, b"from here").await.unwrap();
-        let asked = Instant::now();
-        let clear = decrypt_as(&cluster, 4, &cluster.service, WITNESS, &sealed).await.unwrap();
+        regions.link.set_round_trip_ms(FAR_MS);
+        regions.join_nodes(&mut cluster, SimulatedRegion::Second, &[4]).await.unwrap();
+        ensure_key(&cluster, TEST_KEY).await.unwrap();
+        let sealed = encrypt(&cluster, 1, TEST_KEY, b"from here").await.unwrap();
+        let sent_at = Instant::now();
+        let clear = decrypt_as(&cluster, 4, &cluster.service, TEST_KEY, &sealed).await.unwrap();
         assert_eq!(clear, b"from here");
-        assert!(asked.elapsed() >= Duration::from_millis(FAR_MS), "it answered without asking the leader");
+        assert!(sent_at.elapsed() >= Duration::from_millis(FAR_MS), "it answered without asking the leader");
     });
 }
 
@@ -76,17 +76,18 @@ const TOO_LATE_MS: u64 = 1_500;
 /// Kills `lost` while both regions vote, and follows the runbook `region-lost` with `left`.
 async fn lose_a_region_during_a_switch(purpose: &str, lost: [u64; 3], left: [u64; 3]) {
     let (mut cluster, mut regions) = Regions::start(purpose, Vec::new()).await.unwrap();
-    regions.distance.set_round_trip_ms(40);
-    regions.join(&mut cluster, Region::Second, &[4, 5, 6]).await.unwrap();
-    create(&cluster, WITNESS).await.unwrap();
-    let sealed = encrypt(&cluster, 1, WITNESS, b"before").await.unwrap();
-    cluster.upgraded().await.unwrap();
-    let near = client_of(&cluster, &[1, 2, 3], &cluster.administrator).unwrap();
-    let writer = keep_creating(near.clone(), "tenants/default/keys/k", &cluster.folder.join("logs/k.jsonl")).unwrap();
-    writer.more(20).await.unwrap();
+    regions.link.set_round_trip_ms(40);
+    regions.join_nodes(&mut cluster, SimulatedRegion::Second, &[4, 5, 6]).await.unwrap();
+    ensure_key(&cluster, TEST_KEY).await.unwrap();
+    let sealed = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+    cluster.wait_for_feature_level().await.unwrap();
+    let near = new_client_for_nodes(&cluster, &[1, 2, 3], &cluster.administrator).unwrap();
+    let writer =
+        spawn_create_key_worker(near.clone(), "tenants/default/keys/k", &cluster.folder.join("logs/k.jsonl")).unwrap();
+    writer.wait_for_successes(20).await.unwrap();
 
     near.move_votes(&[4, 5, 6], &[1, 2, 3]).await.unwrap();
-    regions.distance.set_round_trip_ms(TOO_LATE_MS);
+    regions.link.set_round_trip_ms(TOO_LATE_MS);
     let began = Instant::now();
     while !cluster.status_at(4).await.unwrap().nodes.iter().any(|node| node.node == 4 && node.votes) {
         assert!(began.elapsed() < SETTLED_WITHIN, "the switch did not begin");
@@ -102,7 +103,7 @@ async fn lose_a_region_during_a_switch(purpose: &str, lost: [u64; 3], left: [u64
     let survivor = furthest.unwrap().node;
     cluster.nodes.sort_by_key(|node| node.id() != survivor);
     let stay: Vec<u64> = left.into_iter().filter(|node| *node != survivor).collect();
-    let digest = recovery::request(&cluster, survivor, &stay).unwrap();
+    let digest = recovery::request_mandate(&cluster, survivor, &stay).unwrap();
     let others = format!("{},{}", stay[0], stay[1]);
     let shown =
         cluster.tool_at(survivor, &cluster.administrator).unwrap().must(&["operator", "recover", "--with", &others]);
@@ -112,29 +113,29 @@ async fn lose_a_region_during_a_switch(purpose: &str, lost: [u64; 3], left: [u64
         "a mandate names its node's location"
     );
     for who in &cluster.custodians[..THRESHOLD] {
-        recovery::sign(&cluster, survivor, who, &cluster.share(who), &digest).unwrap();
+        recovery::sign_mandate(&cluster, survivor, who, &cluster.share_path(who), &digest).unwrap();
     }
-    recovery::start_again(&mut cluster, survivor).await.unwrap();
+    recovery::restart_after_mandate(&mut cluster, survivor).await.unwrap();
     cluster.open().await.unwrap();
     let promoted = format!("{},{}", stay[0], stay[1]);
     cluster.tool(&cluster.administrator).must(&["operator", "promote", &promoted, "--wait", "60"]).unwrap();
 
-    let reader = client(&cluster, &cluster.administrator).unwrap();
-    for written in attempts::read(&journal).unwrap().into_iter().filter(|attempt| attempt.ok) {
+    let reader = new_client(&cluster, &cluster.administrator).unwrap();
+    for written in attempts::read_journal(&journal).unwrap().into_iter().filter(|attempt| attempt.ok) {
         reader.get_key(&written.what).await.expect("every acknowledged key is there");
     }
     for node in left {
-        assert_eq!(decrypt_as(&cluster, node, &cluster.service, WITNESS, &sealed).await.unwrap(), b"before");
+        assert_eq!(decrypt_as(&cluster, node, &cluster.service, TEST_KEY, &sealed).await.unwrap(), b"before");
     }
-    create(&cluster, "tenants/default/keys/after").await.unwrap();
+    ensure_key(&cluster, "tenants/default/keys/after").await.unwrap();
 }
 
 #[test]
-fn the_old_region_goes_on_when_the_new_one_is_lost_during_a_switch() {
-    alone(lose_a_region_during_a_switch("new-lost", [4, 5, 6], [1, 2, 3]));
+fn old_region_recovers_when_the_new_one_is_lost_during_a_switch() {
+    run_test(lose_a_region_during_a_switch("new-lost", [4, 5, 6], [1, 2, 3]));
 }
 
 #[test]
-fn the_new_region_goes_on_when_the_old_one_is_lost_during_a_switch() {
-    alone(lose_a_region_during_a_switch("old-lost", [1, 2, 3], [4, 5, 6]));
+fn new_region_recovers_when_the_old_one_is_lost_during_a_switch() {
+    run_test(lose_a_region_during_a_switch("old-lost", [1, 2, 3], [4, 5, 6]));
 }

@@ -1,12 +1,12 @@
 //! Sealing one node, then all. A sealed node refuses data plane calls and reports that in health checks, while the
 //! others keep serving. A killed node comes back sealed and catches up, and three custodians open it.
 
-use claviger_harness::ceremony::{Guest, open_share};
-use claviger_harness::cluster::Cluster;
-use claviger_harness::process::kill;
-use claviger_harness::stage::{Stage, create, decrypt_as, encrypt, valid_calls};
+use claviger_harness::ceremony::{CeremonyParticipant, open_share};
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::connection::with_deadline;
+use claviger_harness::fixture::{SharedCluster, check_round_trip, decrypt_as, encrypt, ensure_key};
+use claviger_harness::process::send_signal;
 use claviger_harness::tool::{Ran, Tool};
-use claviger_harness::wire::within;
 use claviger_proto::v1::{NodeStatus, SealAllRequest, SealNodeRequest, SealState};
 use rustix::process::Signal;
 use std::path::Path;
@@ -14,26 +14,26 @@ use std::time::Duration;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 
-static STAGE: Stage = Stage::new("seals");
+static CLUSTER: SharedCluster = SharedCluster::new("seals");
 
-async fn is(cluster: &Cluster, node: u64, state: SealState) -> bool {
+async fn has_state(cluster: &ProcessCluster, node: u64, state: SealState) -> bool {
     cluster.status().await.unwrap().nodes.iter().any(|n| n.node == node && n.state() == state)
 }
 
 /// Whether that node refuses to decrypt what was encrypted before, and says that it is sealed.
-async fn refuses(cluster: &Cluster, node: u64, key: &str, sealed: &[u8]) -> bool {
+async fn is_refusing_as_sealed(cluster: &ProcessCluster, node: u64, key: &str, sealed: &[u8]) -> bool {
     match decrypt_as(cluster, node, &cluster.service, key, sealed).await {
         Ok(_) => false,
-        Err(trouble) => trouble.to_string().contains("sealed"),
+        Err(error) => error.to_string().contains("sealed"),
     }
 }
 
 /// Watches the health of `service` as a load balancer would. True if the node reports `wanted` within five seconds.
-async fn comes_to_say(cluster: &Cluster, node: u64, service: &str, wanted: ServingStatus) -> bool {
-    let line = cluster.line(node, &cluster.service).await.unwrap();
-    let ask = within(HealthCheckRequest { service: service.into() }, Duration::from_secs(5));
-    let mut said = line.health().watch(ask).await.unwrap().into_inner();
-    while let Ok(Some(answer)) = said.message().await {
+async fn wait_for_health_status(cluster: &ProcessCluster, node: u64, service: &str, wanted: ServingStatus) -> bool {
+    let connection = cluster.connect(node, &cluster.service).await.unwrap();
+    let request = with_deadline(HealthCheckRequest { service: service.into() }, Duration::from_secs(5));
+    let mut updates = connection.health().watch(request).await.unwrap().into_inner();
+    while let Ok(Some(answer)) = updates.message().await {
         if answer.status() == wanted {
             return true;
         }
@@ -42,60 +42,63 @@ async fn comes_to_say(cluster: &Cluster, node: u64, service: &str, wanted: Servi
 }
 
 #[test]
-fn one_sealed_node_refuses_and_the_others_go_on() {
-    STAGE.play(async |cluster| {
-        create(cluster, "tenants/default/keys/one-sealed").await.unwrap();
+fn sealed_node_refuses_calls_while_the_others_serve() {
+    CLUSTER.run(async |cluster| {
+        ensure_key(cluster, "tenants/default/keys/one-sealed").await.unwrap();
         let secret = encrypt(cluster, 2, "tenants/default/keys/one-sealed", b"before").await.unwrap();
-        let operator = cluster.line(2, &cluster.operator).await.unwrap();
+        let operator = cluster.connect(2, &cluster.operator).await.unwrap();
         operator.seal().seal_node(SealNodeRequest {}).await.unwrap();
-        assert!(is(cluster, 2, SealState::Sealed).await);
-        assert!(refuses(cluster, 2, "tenants/default/keys/one-sealed", &secret).await);
-        assert!(comes_to_say(cluster, 2, "claviger.v1.Crypto", ServingStatus::NotServing).await);
-        assert!(comes_to_say(cluster, 2, "claviger.v1.Seal", ServingStatus::Serving).await);
-        assert!(comes_to_say(cluster, 1, "claviger.v1.Crypto", ServingStatus::Serving).await);
+        assert!(has_state(cluster, 2, SealState::Sealed).await);
+        assert!(is_refusing_as_sealed(cluster, 2, "tenants/default/keys/one-sealed", &secret).await);
+        assert!(wait_for_health_status(cluster, 2, "claviger.v1.Crypto", ServingStatus::NotServing).await);
+        assert!(wait_for_health_status(cluster, 2, "claviger.v1.Seal", ServingStatus::Serving).await);
+        assert!(wait_for_health_status(cluster, 1, "claviger.v1.Crypto", ServingStatus::Serving).await);
         for node in [1, 3] {
             let clear =
                 decrypt_as(cluster, node, &cluster.service, "tenants/default/keys/one-sealed", &secret).await.unwrap();
             assert_eq!(clear, b"before");
         }
-        create(cluster, "tenants/default/keys/made-while-one-is-sealed").await.unwrap();
+        ensure_key(cluster, "tenants/default/keys/made-while-one-is-sealed").await.unwrap();
         cluster.open().await.unwrap();
-        assert!(is(cluster, 2, SealState::Open).await);
-        valid_calls(cluster).await.unwrap();
+        assert!(has_state(cluster, 2, SealState::Open).await);
+        check_round_trip(cluster).await.unwrap();
     });
 }
 
 #[test]
 fn sealing_all_seals_every_node_whichever_is_asked() {
-    STAGE.play(async |cluster| {
-        create(cluster, "tenants/default/keys/all-sealed").await.unwrap();
+    CLUSTER.run(async |cluster| {
+        ensure_key(cluster, "tenants/default/keys/all-sealed").await.unwrap();
         let secret = encrypt(cluster, 1, "tenants/default/keys/all-sealed", b"before").await.unwrap();
-        let operator = cluster.line(3, &cluster.operator).await.unwrap();
+        let operator = cluster.connect(3, &cluster.operator).await.unwrap();
         operator.seal().seal_all(SealAllRequest {}).await.unwrap();
         let sealed = |nodes: &[NodeStatus]| nodes.iter().all(|n| n.state() == SealState::Sealed);
-        cluster.settled("sealed", sealed).await.unwrap();
+        cluster.wait_for_nodes("sealed", sealed).await.unwrap();
         for node in [1, 2, 3] {
-            assert!(refuses(cluster, node, "tenants/default/keys/all-sealed", &secret).await, "node {node} answered");
+            assert!(
+                is_refusing_as_sealed(cluster, node, "tenants/default/keys/all-sealed", &secret).await,
+                "node {node} answered"
+            );
         }
         cluster.open().await.unwrap();
         let clear = decrypt_as(cluster, 2, &cluster.service, "tenants/default/keys/all-sealed", &secret).await.unwrap();
         assert_eq!(clear, b"before");
-        valid_calls(cluster).await.unwrap();
+        check_round_trip(cluster).await.unwrap();
     });
 }
 
 #[test]
 fn sealing_all_names_a_node_that_is_frozen_and_may_still_hold_the_keys() {
-    STAGE.play(async |cluster| {
+    CLUSTER.run(async |cluster| {
         let frozen = cluster.node(3).unwrap().pid().unwrap();
-        kill(frozen, Signal::STOP).unwrap();
+        send_signal(frozen, Signal::STOP).unwrap();
         let sealed = cluster.tool(&cluster.operator).run(&["operator", "seal", "--all"]).unwrap();
-        kill(frozen, Signal::CONT).unwrap();
+        send_signal(frozen, Signal::CONT).unwrap();
         assert_eq!(sealed.code, 1, "a script must stop here: {}", sealed.stderr);
         let named = "node 3 has not confirmed that it is sealed, and may still hold the keys: stop its process";
         assert!(sealed.text().ends_with(&format!("\n{named}\n")), "{}", sealed.text());
         let all = |nodes: &[NodeStatus]| nodes.iter().all(|n| n.state() == SealState::Sealed);
-        cluster.settled("sealed", all).await.unwrap();
+        cluster.wait_for_nodes("sealed", all).await.unwrap();
         cluster.open().await.unwrap();
         let sealed = cluster.tool(&cluster.operator).must(&["operator", "seal", "--all"]).unwrap();
         assert!(sealed.text().ends_with("\nevery node is sealed\n"), "{}", sealed.text());
@@ -105,17 +108,17 @@ fn sealing_all_names_a_node_that_is_frozen_and_may_still_hold_the_keys() {
 
 #[test]
 fn a_node_that_was_killed_catches_up_sealed_and_is_opened_again() {
-    STAGE.play(async |cluster| {
+    CLUSTER.run(async |cluster| {
         cluster.node_mut(3).unwrap().kill().unwrap();
-        create(cluster, "tenants/default/keys/made-while-one-is-away").await.unwrap();
+        ensure_key(cluster, "tenants/default/keys/made-while-one-is-away").await.unwrap();
         let secret = encrypt(cluster, 1, "tenants/default/keys/made-while-one-is-away", b"away").await.unwrap();
-        assert_eq!(cluster.restart(3).await.unwrap(), SealState::Sealed);
+        assert_eq!(cluster.restart_node(3).await.unwrap(), SealState::Sealed);
         let caught_up = |nodes: &[NodeStatus]| {
             let applied = |n: u64| nodes.iter().find(|s| s.node == n).map(|s| s.applied_index);
             applied(3).is_some_and(|index| index > 0) && applied(3) >= applied(1)
         };
-        cluster.settled("caught up", caught_up).await.unwrap();
-        assert!(refuses(cluster, 3, "tenants/default/keys/made-while-one-is-away", &secret).await);
+        cluster.wait_for_nodes("caught up", caught_up).await.unwrap();
+        assert!(is_refusing_as_sealed(cluster, 3, "tenants/default/keys/made-while-one-is-away", &secret).await);
         cluster.open().await.unwrap();
         let clear = decrypt_as(cluster, 3, &cluster.service, "tenants/default/keys/made-while-one-is-away", &secret)
             .await
@@ -125,40 +128,41 @@ fn a_node_that_was_killed_catches_up_sealed_and_is_opened_again() {
 }
 
 #[test]
-fn sealing_all_ends_a_ceremony_that_was_half_way() {
-    STAGE.play(async |cluster| {
+fn sealing_all_cancels_an_unfinished_ceremony() {
+    CLUSTER.run(async |cluster| {
         cluster.node_mut(3).unwrap().kill().unwrap();
-        assert_eq!(cluster.restart(3).await.unwrap(), SealState::Sealed);
-        let mut guests = Vec::new();
+        assert_eq!(cluster.restart_node(3).await.unwrap(), SealState::Sealed);
+        let mut participants = Vec::new();
         for custodian in &cluster.custodians[..3] {
-            let share = open_share(custodian, &cluster.share(custodian)).unwrap();
-            guests.push((Guest::arrive(cluster, 3, custodian).await.unwrap(), share));
+            let share = open_share(custodian, &cluster.share_path(custodian)).unwrap();
+            participants.push((CeremonyParticipant::join(cluster, 3, custodian).await.unwrap(), share));
         }
-        for (guest, share) in &guests[..2] {
-            guest.offer(share).await.unwrap().unwrap();
+        for (participant, share) in &participants[..2] {
+            participant.offer(share).await.unwrap().unwrap();
         }
-        let operator = cluster.line(1, &cluster.operator).await.unwrap();
+        let operator = cluster.connect(1, &cluster.operator).await.unwrap();
         operator.seal().seal_all(SealAllRequest {}).await.unwrap();
         let sealed = |nodes: &[NodeStatus]| nodes.iter().all(|n| n.state() == SealState::Sealed);
-        cluster.settled("sealed", sealed).await.unwrap();
-        let (guest, share) = &guests[2];
-        let refused = guest.offer(share).await.unwrap().expect_err("two old shares and a new one opened the region");
+        cluster.wait_for_nodes("sealed", sealed).await.unwrap();
+        let (participant, share) = &participants[2];
+        let refused =
+            participant.offer(share).await.unwrap().expect_err("two old shares and a new one opened the region");
         assert_eq!(refused.code(), tonic::Code::NotFound);
         assert!(sealed(&cluster.status().await.unwrap().nodes));
         cluster.open().await.unwrap();
-        valid_calls(cluster).await.unwrap();
+        check_round_trip(cluster).await.unwrap();
     });
 }
 
 /// Runs `operator snapshot inspect` with JSON output.
-fn inspected(tool: &Tool, file: &Path) -> Ran {
+fn inspect_snapshot(tool: &Tool, file: &Path) -> Ran {
     tool.run(&["operator", "snapshot", "inspect", file.to_str().unwrap(), "--output", "json"]).unwrap()
 }
 
 #[test]
-fn a_snapshot_is_saved_open_and_sealed_and_is_not_believed_once_it_was_changed() {
-    STAGE.play(async |cluster| {
-        create(cluster, "tenants/default/keys/kept-in-a-file").await.unwrap();
+fn snapshot_is_saved_open_or_sealed_and_rejected_once_modified() {
+    CLUSTER.run(async |cluster| {
+        ensure_key(cluster, "tenants/default/keys/kept-in-a-file").await.unwrap();
         let (tool, file) = (cluster.tool(&cluster.operator), cluster.folder.join("open.snapshot"));
         let save = |tool: &Tool, file: &Path| {
             tool.run(&["operator", "snapshot", "save", "--out", file.to_str().unwrap()]).unwrap()
@@ -167,8 +171,8 @@ fn a_snapshot_is_saved_open_and_sealed_and_is_not_believed_once_it_was_changed()
         assert_eq!(saved.code, 0, "{}", saved.stderr);
         assert!(String::from_utf8(saved.stdout).unwrap().contains("opened by   3 of 5 shares of epoch 1"));
         assert_ne!(save(&tool, &file).code, 0, "a file that is there is not written over");
-        let told: serde_json::Value = serde_json::from_slice(&inspected(&tool, &file).stdout).unwrap();
-        assert_eq!((told["generation"].as_u64(), told["members"].as_array().map(Vec::len)), (Some(1), Some(3)));
+        let summary: serde_json::Value = serde_json::from_slice(&inspect_snapshot(&tool, &file).stdout).unwrap();
+        assert_eq!((summary["generation"].as_u64(), summary["members"].as_array().map(Vec::len)), (Some(1), Some(3)));
 
         let refused = save(&cluster.tool(&cluster.service), &cluster.folder.join("stolen.snapshot"));
         assert!(refused.code != 0 && refused.stderr.contains("denied"), "{}", refused.stderr);
@@ -179,19 +183,23 @@ fn a_snapshot_is_saved_open_and_sealed_and_is_not_believed_once_it_was_changed()
             let mut bytes = whole.clone();
             bytes[at] ^= 4;
             std::fs::write(&spoilt, &bytes).unwrap();
-            let ran = inspected(&tool, &spoilt);
-            assert!(ran.code == 1 && ran.stderr.contains("spoilt.snapshot"), "changed at {at}: {}", ran.stderr);
+            let result = inspect_snapshot(&tool, &spoilt);
+            assert!(
+                result.code == 1 && result.stderr.contains("spoilt.snapshot"),
+                "changed at {at}: {}",
+                result.stderr
+            );
         }
         std::fs::write(&spoilt, &whole[..whole.len() - 1]).unwrap();
-        assert!(inspected(&tool, &spoilt).stderr.contains("ends too early"));
+        assert!(inspect_snapshot(&tool, &spoilt).stderr.contains("ends too early"));
 
-        let operator = cluster.line(1, &cluster.operator).await.unwrap();
+        let operator = cluster.connect(1, &cluster.operator).await.unwrap();
         operator.seal().seal_all(SealAllRequest::default()).await.unwrap();
         let sealed = cluster.folder.join("sealed.snapshot");
         assert_eq!(save(&tool, &sealed).code, 0);
-        let later: serde_json::Value = serde_json::from_slice(&inspected(&tool, &sealed).stdout).unwrap();
-        assert!(later["revision"].as_u64() > told["revision"].as_u64(), "{later}");
+        let later: serde_json::Value = serde_json::from_slice(&inspect_snapshot(&tool, &sealed).stdout).unwrap();
+        assert!(later["revision"].as_u64() > summary["revision"].as_u64(), "{later}");
         cluster.open().await.unwrap();
-        valid_calls(cluster).await.unwrap();
+        check_round_trip(cluster).await.unwrap();
     });
 }

@@ -1,104 +1,104 @@
 //! Security keys with real nodes, the real `ssh-keygen`, and a simulated FIDO2 key.
 
 use claviger_client::{Error, Unconfirmed};
-use claviger_harness::approval::{approve, number_of};
+use claviger_harness::approval::{approve, parse_approval_id};
 use claviger_harness::cluster::THRESHOLD;
-use claviger_harness::development::{banner, start};
+use claviger_harness::dev_node::{start_dev, wait_for_banner};
 use claviger_harness::folder::Folder;
-use claviger_harness::pki::uri;
-use claviger_harness::security_key::{Authenticator, PIN};
+use claviger_harness::pki::identity_uri;
+use claviger_harness::security_key::{FakeSecurityKey, PIN};
 use claviger_harness::tool::{Ran, Tool, binary};
-use claviger_harness::{Cluster, load};
+use claviger_harness::{ProcessCluster, load};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 const WITH_PIN: &str = "-t ed25519-sk -O verify-required";
 
-fn run(tool: &Tool, line: &str) -> Ran {
+fn run_command(tool: &Tool, line: &str) -> Ran {
     tool.run(&line.split(' ').collect::<Vec<_>>()).unwrap()
 }
 
 #[track_caller]
-fn must(tool: &Tool, line: &str) -> Ran {
-    let ran = run(tool, line);
-    assert_eq!(ran.code, 0, "{line}: {}", ran.stderr);
-    ran
+fn run_ok(tool: &Tool, line: &str) -> Ran {
+    let result = run_command(tool, line);
+    assert_eq!(result.code, 0, "{line}: {}", result.stderr);
+    result
 }
 
 #[track_caller]
-fn refused(tool: &Tool, line: &str, words: &str) {
-    let ran = run(tool, line);
-    assert!(ran.code == 1 && ran.stderr.contains(words), "{line}: exit {}: {}", ran.code, ran.stderr);
+fn assert_refused(tool: &Tool, line: &str, expected: &str) {
+    let result = run_command(tool, line);
+    assert!(result.code == 1 && result.stderr.contains(expected), "{line}: exit {}: {}", result.code, result.stderr);
 }
 
 /// A cluster that requires security keys, and has the disabled key `invoices`. Its administrator has `~/.ssh/claviger`.
-async fn strict(purpose: &str) -> (Cluster, Authenticator, Tool) {
-    let cluster = Cluster::start_open(3, purpose).await.unwrap();
-    cluster.upgraded().await.unwrap();
-    let device = Authenticator::new(&cluster.folder).unwrap();
+async fn start_cluster_requiring_security_keys(purpose: &str) -> (ProcessCluster, FakeSecurityKey, Tool) {
+    let cluster = ProcessCluster::start_open(3, purpose).await.unwrap();
+    cluster.wait_for_feature_level().await.unwrap();
+    let device = FakeSecurityKey::new(&cluster.folder).unwrap();
     let root = device.with_pin(cluster.tool(&cluster.administrator), PIN);
-    refused(&root, "security-key require", "none is registered for you");
-    must(&root, &format!("security-key add {}.pub", device.make_key("claviger", WITH_PIN).unwrap()));
-    must(&root, "security-key test");
-    assert!(must(&root, "security-key require").text().contains("required since"));
+    assert_refused(&root, "security-key require", "none is registered for you");
+    run_ok(&root, &format!("security-key add {}.pub", device.generate_key("claviger", WITH_PIN).unwrap()));
+    run_ok(&root, "security-key test");
+    assert!(run_ok(&root, "security-key require").text().contains("required since"));
     // These need no key, and the tool here has none.
     for line in ["key create invoices", "key rotate invoices", "key disable invoices"] {
-        must(&cluster.tool(&cluster.administrator), line);
+        run_ok(&cluster.tool(&cluster.administrator), line);
     }
     (cluster, device, root)
 }
 
 /// Runs a command that waits for approval, has the custodians approve it, and runs it again.
-fn with_custodians(cluster: &Cluster, tool: &Tool, line: &str) -> Ran {
-    let number = number_of(&run(tool, line)).unwrap();
+fn run_with_approvals(cluster: &ProcessCluster, tool: &Tool, line: &str) -> Ran {
+    let number = parse_approval_id(&run_command(tool, line)).unwrap();
     for custodian in &cluster.custodians[..THRESHOLD] {
-        let waits = run(tool, line);
-        assert!(number_of(&waits).unwrap() == number && !waits.stderr.contains("touch"), "{}", waits.stderr);
+        let waits = run_command(tool, line);
+        assert!(parse_approval_id(&waits).unwrap() == number && !waits.stderr.contains("touch"), "{}", waits.stderr);
         assert_eq!(approve(cluster, custodian, &number).unwrap().code, 0);
     }
-    must(tool, line)
+    run_ok(tool, line)
 }
 
 #[tokio::test]
 async fn dangerous_calls_need_pin_and_touch() {
-    let (cluster, device, root) = strict("security-keys").await;
+    let (cluster, device, root) = start_cluster_requiring_security_keys("security-keys").await;
     let thief = cluster.tool(&cluster.administrator);
     let enable_with = |file: &str| format!("key enable invoices --security-key {file}");
-    refused(&thief, &enable_with("/nowhere"), "/nowhere: No such file");
-    refused(&device.with_pin(thief.clone(), "0000"), "key enable invoices", "was the PIN right?");
-    let own = device.make_key("thief", WITH_PIN).unwrap();
-    refused(&root, &enable_with(&own), "not registered for you");
-    refused(&root, &format!("security-key add {own}.pub --security-key {own}"), "not registered for you");
-    refused(&root, &format!("security-key add {own}"), "is a private key");
-    let ordinary = device.make_key("ordinary", "-t ed25519").unwrap();
-    refused(&root, &format!("security-key add {ordinary}.pub"), "is an ordinary SSH key");
-    refused(&root, &enable_with(&ordinary), "not one that a security key made");
-    for (name, options, words) in [
+    assert_refused(&thief, &enable_with("/nowhere"), "/nowhere: No such file");
+    assert_refused(&device.with_pin(thief.clone(), "0000"), "key enable invoices", "was the PIN right?");
+    let own = device.generate_key("thief", WITH_PIN).unwrap();
+    assert_refused(&root, &enable_with(&own), "not registered for you");
+    assert_refused(&root, &format!("security-key add {own}.pub --security-key {own}"), "not registered for you");
+    assert_refused(&root, &format!("security-key add {own}"), "is a private key");
+    let ordinary = device.generate_key("ordinary", "-t ed25519").unwrap();
+    assert_refused(&root, &format!("security-key add {ordinary}.pub"), "is an ordinary SSH key");
+    assert_refused(&root, &enable_with(&ordinary), "not one that a security key made");
+    for (name, options, expected) in [
         ("no-pin", "-t ed25519-sk", "without its PIN"),
         ("no-touch", "-t ed25519-sk -O verify-required -O no-touch-required", "without a touch"),
     ] {
-        let weak = device.make_key(name, options).unwrap();
-        must(&root, &format!("security-key add {weak}.pub"));
-        refused(&root, &enable_with(&weak), words);
-        refused(&root, &format!("security-key test --security-key {weak}"), words);
+        let weak = device.generate_key(name, options).unwrap();
+        run_ok(&root, &format!("security-key add {weak}.pub"));
+        assert_refused(&root, &enable_with(&weak), expected);
+        assert_refused(&root, &format!("security-key test --security-key {weak}"), expected);
     }
-    refused(&cluster.tool(&cluster.service), "encrypt --key invoices", "disabled");
+    assert_refused(&cluster.tool(&cluster.service), "encrypt --key invoices", "disabled");
 
     let line = format!("{} key enable invoices < /dev/null", binary("claviger").unwrap().display());
-    let shown = device.plugged_into(thief).type_at_prompt(&line, "Enter PIN", PIN).unwrap();
+    let shown = device.plug_into(thief).type_at_prompt(&line, "Enter PIN", PIN).unwrap();
     assert!(shown.code == 0 && !shown.text().contains(&format!(": {PIN}")), "{}", shown.text());
     assert!(shown.text().contains("EnableKey needs the PIN") && shown.text().contains("keys/invoices\""));
-    must(&cluster.tool(&cluster.service), "encrypt --key invoices");
+    run_ok(&cluster.tool(&cluster.service), "encrypt --key invoices");
 
     // Other dangerous calls, signed with ECDSA.
-    let spare = device.make_key("spare", "-t ecdsa-sk -O verify-required").unwrap();
-    must(&root, &format!("security-key add {spare}.pub"));
-    let (root, app) = (root.with("CLAVIGER_SECURITY_KEY", &spare), uri("service", "app"));
+    let spare = device.generate_key("spare", "-t ecdsa-sk -O verify-required").unwrap();
+    run_ok(&root, &format!("security-key add {spare}.pub"));
+    let (root, app) = (root.with("CLAVIGER_SECURITY_KEY", &spare), identity_uri("service", "app"));
     let (secret, hash) = (cluster.folder.join("secret"), "ab".repeat(32));
     std::fs::write(&secret, [7; 32]).unwrap();
     let wrapping = "key create wrapping -a rsa_oaep_4096_sha256_aes_256";
     for line in [wrapping, "key disable invoices --version 1", &format!("role deny {hash}")] {
-        assert!(!must(&root, line).stderr.contains("touch"), "{line}");
+        assert!(!run_ok(&root, line).stderr.contains("touch"), "{line}");
     }
     for line in [
         "key update invoices --label b=2 --label a=1",
@@ -114,30 +114,30 @@ async fn dangerous_calls_need_pin_and_touch() {
         "operator rotate-root",
         "approval policy --approvals 3 --operation EnableKey",
     ] {
-        assert_eq!(must(&root, line).stderr.matches("needs the PIN and a touch").count(), 1, "{line}");
+        assert_eq!(run_ok(&root, line).stderr.matches("needs the PIN and a touch").count(), 1, "{line}");
     }
     let deal = |folder: &str, option: &str| {
         format!("operator refresh --out {} {option}", cluster.folder.join(folder).display())
     };
     let without_key = cluster.tool(&cluster.administrator);
-    must(&without_key, deal("first", "").trim_end());
-    refused(&without_key, &deal("second", "--discard --security-key /nowhere"), "/nowhere: No such file");
-    assert!(must(&root, &deal("second", "--discard")).stderr.contains("BeginResharing needs the PIN"));
-    must(&root, "key disable invoices");
-    assert!(with_custodians(&cluster, &root, "key enable invoices").stderr.contains("touch"));
-    let log = must(&cluster.tool(&cluster.auditor), "audit search --operation EnableKey --refused").text();
+    run_ok(&without_key, deal("first", "").trim_end());
+    assert_refused(&without_key, &deal("second", "--discard --security-key /nowhere"), "/nowhere: No such file");
+    assert!(run_ok(&root, &deal("second", "--discard")).stderr.contains("BeginResharing needs the PIN"));
+    run_ok(&root, "key disable invoices");
+    assert!(run_with_approvals(&cluster, &root, "key enable invoices").stderr.contains("touch"));
+    let log = run_ok(&cluster.tool(&cluster.auditor), "audit search --operation EnableKey --refused").text();
     assert!(log.contains("unconfirmed") && log.contains("bad_confirmation"), "{log}");
 }
 
 #[tokio::test]
 async fn a_signature_counts_for_one_request_and_custodians_replace_a_lost_key() {
-    let (mut cluster, device, root) = strict("security-key-lost").await;
+    let (mut cluster, device, root) = start_cluster_requiring_security_keys("security-key-lost").await;
     let (name, folder) = ("tenants/default/keys/invoices", cluster.folder.path().to_owned());
     let reason = |answer: Result<_, Error>| match answer {
         Err(Error::Refused { reason, .. }) => reason,
         other => format!("{other:?}"),
     };
-    let client = load::client(&cluster, &cluster.administrator).unwrap();
+    let client = load::new_client(&cluster, &cluster.administrator).unwrap();
     assert_eq!(reason(client.enable_key(name).await), "unconfirmed");
     // A signer that signs once, and then sends the same signature again.
     let (tool, kept) = (root.clone(), Arc::new(Mutex::new(None)));
@@ -145,7 +145,7 @@ async fn a_signature_counts_for_one_request_and_custodians_replace_a_lost_key() 
         let sign = || {
             std::fs::write(folder.join("statement"), &call.statement).unwrap();
             let line = "ssh-keygen -Y sign -n claviger -f .ssh/claviger < statement | grep -v -e ----- | base64 -d";
-            tool.surround(Command::new("sh").args(["-c", line]).current_dir(&folder)).output().unwrap().stdout
+            tool.apply_env(Command::new("sh").args(["-c", line]).current_dir(&folder)).output().unwrap().stdout
         };
         Ok(kept.lock().unwrap().get_or_insert_with(sign).clone())
     });
@@ -154,18 +154,18 @@ async fn a_signature_counts_for_one_request_and_custodians_replace_a_lost_key() 
     assert_eq!(reason(client.enable_key(name).await), "bad_confirmation");
 
     // The first node that the tool tries belongs to no cluster, as after the loss of its disk.
-    let empty = cluster.newcomer(9).unwrap().address();
-    cluster.restart(9).await.unwrap();
+    let empty = cluster.add_node(9).unwrap().address();
+    cluster.restart_node(9).await.unwrap();
     let addresses = format!("{empty};{}", cluster.node(1).unwrap().address());
-    must(&root.clone().with("CLAVIGER_ADDR", addresses), "key update invoices --label a=a");
+    run_ok(&root.clone().with("CLAVIGER_ADDR", addresses), "key update invoices --label a=a");
 
-    let new = device.make_key("new", WITH_PIN).unwrap();
+    let new = device.generate_key("new", WITH_PIN).unwrap();
     let without_key = cluster.tool(&cluster.administrator);
-    with_custodians(&cluster, &without_key, &format!("security-key replace {new}.pub"));
-    refused(&root, "key enable invoices", "not registered for you");
-    must(&root, &format!("key enable invoices --security-key {new}"));
-    with_custodians(&cluster, &without_key, "security-key require --off");
-    must(&without_key, "key update invoices --label a=b");
+    run_with_approvals(&cluster, &without_key, &format!("security-key replace {new}.pub"));
+    assert_refused(&root, "key enable invoices", "not registered for you");
+    run_ok(&root, &format!("key enable invoices --security-key {new}"));
+    run_with_approvals(&cluster, &without_key, "security-key require --off");
+    run_ok(&without_key, "key update invoices --label a=b");
 }
 
 #[test]
@@ -173,10 +173,10 @@ fn released_security_keys_open_and_a_cluster_without_custodians_cannot_require_t
     let folder = Folder::new("security-keys-released").unwrap();
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../compat/format-2/security-keys.tar.gz");
     assert!(Command::new("tar").args(["-xzf", archive]).current_dir(folder.path()).status().unwrap().success());
-    let mut node = start(&folder, &folder.join("node")).unwrap();
-    let administrator = banner(&folder, &mut node).unwrap().administrator;
+    let mut node = start_dev(&folder, &folder.join("node")).unwrap();
+    let administrator = wait_for_banner(&folder, &mut node).unwrap().administrator;
     let before: serde_json::Value = serde_json::from_slice(&std::fs::read(folder.join("list.json")).unwrap()).unwrap();
-    let listed = must(&administrator, "security-key list --output json").json().unwrap();
+    let listed = run_ok(&administrator, "security-key list --output json").json().unwrap();
     assert_eq!((&listed["keys"], listed["keys"].as_array().map(Vec::len)), (&before["keys"], Some(2)));
-    refused(&administrator, "security-key require", "has no custodians");
+    assert_refused(&administrator, "security-key require", "has no custodians");
 }

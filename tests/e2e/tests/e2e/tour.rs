@@ -11,7 +11,7 @@ use std::process::Command;
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 
 /// Runs all commands of a page in one shell that stops at the first failure. Returns the shell's trace.
-fn followed(page: &Path) -> String {
+fn run_page(page: &Path) -> String {
     let programs = binary("claviger").unwrap();
     let path = format!("{}:{}", programs.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut tour = Command::new("bash");
@@ -20,30 +20,30 @@ fn followed(page: &Path) -> String {
         tour.env_remove(name);
     }
     let out = tour.output().unwrap();
-    let said = String::from_utf8_lossy(&out.stderr).into_owned();
-    assert!(out.status.success(), "{}\n{said}", String::from_utf8_lossy(&out.stdout));
-    said
+    let trace = String::from_utf8_lossy(&out.stderr).into_owned();
+    assert!(out.status.success(), "{}\n{trace}", String::from_utf8_lossy(&out.stdout));
+    trace
 }
 
 #[test]
 fn the_tour_works_as_written() {
-    let said = followed(&Path::new(DOCS).join("tour.md"));
+    let trace = run_page(&Path::new(DOCS).join("tour.md"));
     for line in ["claviger operator init", "claviger custodian offer", "claviger audit tail"] {
-        assert!(said.contains(line), "the tour did not run {line:?}");
+        assert!(trace.contains(line), "the tour did not run {line:?}");
     }
 }
 
 #[test]
 fn the_tour_of_keys_works_as_written() {
-    let said = followed(&Path::new(DOCS).join("keys-tour.md"));
+    let trace = run_page(&Path::new(DOCS).join("keys-tour.md"));
     for line in ["openssl dgst", "claviger key restore", "claviger key import", "claviger key export"] {
-        assert!(said.contains(line), "the tour did not run {line:?}");
+        assert!(trace.contains(line), "the tour did not run {line:?}");
     }
 }
 
 /// Setup before the page's own commands: a node with a key, and ciphertexts of another system, of which one is broken.
 /// A reader's shell has no `pipefail`, so the page must set it.
-const BEFORE: &str = r#"
+const MIGRATION_SETUP: &str = r#"
 ```sh
 clavigerd dev --data dev --listen ADDRESS > dev.log 2>&1 &
 node=$!
@@ -57,7 +57,7 @@ echo vault:v1:broken > old/3
 set +o pipefail
 ```
 "#;
-const AFTER: &str = r#"
+const MIGRATION_CHECKS: &str = r#"
 ```sh
 for n in 1 2; do claviger decrypt --key orders new/$n.clav | cmp - <(echo "order $n"); done
 [ ! -e new/3.clav ]
@@ -66,18 +66,18 @@ kill $node; wait $node
 "#;
 
 #[test]
-fn the_ciphertexts_of_another_system_move_as_written() {
+fn migration_guide_works_as_written() {
     let folder = Folder::new("migrating").unwrap();
     let page = folder.join("page.md");
     let text = fs::read_to_string(Path::new(DOCS).join("migrating.md")).unwrap();
-    let before = BEFORE.replace("ADDRESS", &ports::free().unwrap().to_string());
-    fs::write(&page, [&before, &text, AFTER].concat()).unwrap();
-    let said = followed(&page);
-    assert!(said.contains("not moved: old/3"), "{said}");
+    let before = MIGRATION_SETUP.replace("ADDRESS", &ports::free().unwrap().to_string());
+    fs::write(&page, [&before, &text, MIGRATION_CHECKS].concat()).unwrap();
+    let trace = run_page(&page);
+    assert!(trace.contains("not moved: old/3"), "{trace}");
 }
 
 /// Setup before the commands of the page about the audit log.
-const NODE: &str = r#"
+const AUDIT_SETUP: &str = r#"
 ```sh
 clavigerd dev --data dev --listen ADDRESS > dev.log 2>&1 &
 node=$!
@@ -86,18 +86,18 @@ claviger key create invoices
 "#;
 
 #[test]
-fn every_question_to_the_audit_log_is_answered_as_written() {
+fn audit_guide_queries_work_as_written() {
     let folder = Folder::new("questions").unwrap();
     let page = folder.join("page.md");
     let text = fs::read_to_string(Path::new(DOCS).join("audit.md")).unwrap();
-    let asked: Vec<&str> =
+    let commands: Vec<&str> =
         text.lines().filter_map(|line| line.strip_suffix("` |")?.split_once("| `").map(|(_, c)| c)).collect();
-    assert!(asked.len() >= 8, "{asked:?}");
-    let before = NODE.replace("ADDRESS", &ports::free().unwrap().to_string());
-    fs::write(&page, [&before, &asked.join("\n"), "\n[ -s refused.csv ]\nkill $node; wait $node\n```\n"].concat())
+    assert!(commands.len() >= 8, "{commands:?}");
+    let before = AUDIT_SETUP.replace("ADDRESS", &ports::free().unwrap().to_string());
+    fs::write(&page, [&before, &commands.join("\n"), "\n[ -s refused.csv ]\nkill $node; wait $node\n```\n"].concat())
         .unwrap();
-    let said = followed(&page);
+    let trace = run_page(&page);
     // The shell's trace omits redirections.
-    let ran = |line: &&str| said.contains(line.split(" > ").next().unwrap_or_default());
-    assert!(asked.iter().all(ran), "{said}");
+    let was_run = |line: &&str| trace.contains(line.split(" > ").next().unwrap_or_default());
+    assert!(commands.iter().all(was_run), "{trace}");
 }

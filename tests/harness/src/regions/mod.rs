@@ -4,46 +4,46 @@
 
 mod relay;
 
-pub use relay::Distance;
+pub use relay::RegionLink;
 
-use crate::attempts::{gap_ms, now_us, read};
-use crate::cluster::Cluster;
-use crate::disk::compile;
-use crate::error::{About, Result};
-use crate::load::Worker;
-use crate::node::Node;
+use crate::attempts::{longest_gap_ms, now_us, read_journal};
+use crate::cluster::ProcessCluster;
+use crate::disk::compile_preload_library;
+use crate::error::{ErrorContext, Result};
+use crate::load::LoadWorker;
+use crate::node::NodeProcess;
 use claviger_proto::v1::{NodeStatus, SealState};
 use relay::Relay;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-const DETOUR: &str = include_str!("detour.c");
+const DETOUR_SOURCE: &str = include_str!("detour.c");
 /// The address to which `detour.c` redirects connections to the other region.
-const RELAYS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
+const RELAY_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 /// Writes before and after the votes move, so that the pause between them is seen.
 const WRITES: u64 = 20;
 
 /// Where a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Region {
+pub enum SimulatedRegion {
     /// The region in which the cluster is initialized.
     First,
     /// The region of the remote nodes.
     Second,
 }
 
-impl Region {
+impl SimulatedRegion {
     fn address(self) -> Ipv4Addr {
         match self {
-            Region::First => Ipv4Addr::LOCALHOST,
-            Region::Second => Ipv4Addr::new(127, 0, 0, 2),
+            SimulatedRegion::First => Ipv4Addr::LOCALHOST,
+            SimulatedRegion::Second => Ipv4Addr::new(127, 0, 0, 2),
         }
     }
 
     fn location(self) -> &'static str {
         match self {
-            Region::First => "eu-west",
-            Region::Second => "us-east",
+            SimulatedRegion::First => "eu-west",
+            SimulatedRegion::Second => "us-east",
         }
     }
 }
@@ -51,7 +51,7 @@ impl Region {
 /// Both regions, and the relays between them.
 pub struct Regions {
     /// The simulated latency between the regions. It starts at zero.
-    pub distance: Arc<Distance>,
+    pub link: Arc<RegionLink>,
     /// Environment variables for every node.
     environment: Vec<(String, String)>,
     relays: Vec<Relay>,
@@ -60,67 +60,77 @@ pub struct Regions {
 impl Regions {
     /// Starts an open cluster of three nodes in the first region, and grants the roles. All nodes get `environment`,
     /// including those that join later.
-    pub async fn start(purpose: &str, mut environment: Vec<(String, String)>) -> Result<(Cluster, Regions)> {
-        let mut cluster = Cluster::prepare(3, purpose)?;
-        environment.push(("LD_PRELOAD".into(), compile(&cluster.folder, "detour", DETOUR)?));
-        let mut regions = Regions { distance: Arc::default(), environment, relays: Vec::new() };
+    pub async fn start(purpose: &str, mut environment: Vec<(String, String)>) -> Result<(ProcessCluster, Regions)> {
+        let mut cluster = ProcessCluster::prepare(3, purpose)?;
+        environment.push(("LD_PRELOAD".into(), compile_preload_library(&cluster.folder, "detour", DETOUR_SOURCE)?));
+        let mut regions = Regions { link: Arc::default(), environment, relays: Vec::new() };
         for node in &mut cluster.nodes {
-            regions.place(node, Region::First).await?;
+            regions.assign_region(node, SimulatedRegion::First).await?;
         }
         cluster.start_nodes().await?;
-        cluster.init()?;
+        cluster.initialize()?;
         cluster.open().await?;
-        cluster.give_roles().await?;
+        cluster.grant_default_roles().await?;
         Ok((cluster, regions))
     }
 
     /// Lets new nodes join as learners, and has custodians open them.
-    pub async fn join(&mut self, cluster: &mut Cluster, region: Region, nodes: &[u64]) -> Result<()> {
+    pub async fn join_nodes(
+        &mut self,
+        cluster: &mut ProcessCluster,
+        region: SimulatedRegion,
+        nodes: &[u64],
+    ) -> Result<()> {
         for id in nodes {
-            let ticket = cluster.ticket(*id)?;
-            let node = cluster.newcomer(*id)?;
+            let ticket = cluster.create_join_ticket(*id)?;
+            let node = cluster.add_node(*id)?;
             node.ticket = Some(ticket);
-            self.place(node, region).await?;
-            cluster.restart(*id).await?;
+            self.assign_region(node, region).await?;
+            cluster.restart_node(*id).await?;
         }
         let joined = |all: &[NodeStatus]| {
             let is_sealed = |id: &u64| all.iter().any(|n| n.node == *id && n.state() == SealState::Sealed);
             nodes.iter().all(is_sealed)
         };
-        cluster.settled("joined", joined).await?;
+        cluster.wait_for_nodes("joined", joined).await?;
         for id in nodes {
             // A ticket is only for the first start.
             cluster.node_mut(*id)?.ticket = None;
         }
-        let relayed = self.distance.carried_bytes() > 0;
-        relayed.then_some(()).about("the regions reach each other without the relay between them")?;
+        let relayed = self.link.relayed_bytes() > 0;
+        relayed.then_some(()).context("the regions reach each other without the relay between them")?;
         cluster.open().await
     }
 
     /// Puts a node that does not run yet into a region.
-    async fn place(&mut self, node: &mut Node, region: Region) -> Result<()> {
+    async fn assign_region(&mut self, node: &mut NodeProcess, region: SimulatedRegion) -> Result<()> {
         let id = node.id();
         node.settings.listen.peers.set_ip(region.address());
         let listens = node.settings.listen.peers;
         let own = node.settings.members.iter_mut().find(|(member, _)| *member == id);
-        own.about("the node's configuration does not list the node itself")?.1 = listens;
+        own.context("the node's configuration does not list the node itself")?.1 = listens;
         node.environment.extend(self.environment.iter().cloned());
         node.environment.push(("CLAVIGER_SHIM_REGION".into(), region.address().to_string()));
         node.environment.push(("CLAVIGERD_NODE_LOCATION".into(), region.location().into()));
         node.write_config()?;
-        let relay = SocketAddrV4::new(RELAYS, listens.port());
-        self.relays.push(Relay::start(relay, listens, self.distance.clone()).await?);
+        let relay = SocketAddrV4::new(RELAY_ADDRESS, listens.port());
+        self.relays.push(Relay::start(relay, listens, self.link.clone()).await?);
         Ok(())
     }
 }
 
 /// Moves the votes from the nodes `demoted` to the nodes `promoted` while a client writes. Returns the longest gap
 /// between acknowledged writes, in milliseconds.
-pub async fn switch(cluster: &Cluster, writer: &Worker, come: &str, go: &str) -> Result<f64> {
-    writer.more(WRITES).await?;
+pub async fn move_votes_under_load(
+    cluster: &ProcessCluster,
+    writer: &LoadWorker,
+    promoted: &str,
+    demoted: &str,
+) -> Result<f64> {
+    writer.wait_for_successes(WRITES).await?;
     let since = now_us();
-    let words = ["operator", "promote", come, "--in-place-of", go, "--wait", "60"];
-    cluster.tool(&cluster.administrator).must(&words)?;
-    writer.more(WRITES).await?;
-    gap_ms(&read(&writer.journal)?, since).about("no write was acknowledged after the switch")
+    let args = ["operator", "promote", promoted, "--in-place-of", demoted, "--wait", "60"];
+    cluster.tool(&cluster.administrator).must(&args)?;
+    writer.wait_for_successes(WRITES).await?;
+    longest_gap_ms(&read_journal(&writer.journal)?, since).context("no write was acknowledged after the switch")
 }

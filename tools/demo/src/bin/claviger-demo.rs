@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let keep = std::env::var_os("KEEP").is_some_and(|word| word == "1");
+    let keep = std::env::var_os("KEEP").is_some_and(|value| value == "1");
     match demo::run(keep).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,

@@ -6,14 +6,14 @@ use std::process::ExitCode;
 
 /// Goes through what people do once before it counts, with real nodes on this machine.
 #[derive(Parser)]
-struct Cli {
+struct DrillArgs {
     /// Which drill.
     #[arg(value_enum, default_value = "custody")]
-    drill: Drill,
+    drill: DrillKind,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum Drill {
+enum DrillKind {
     /// Everything that custodians do.
     Custody,
     /// A second region takes over, and a backup is restored.
@@ -22,11 +22,11 @@ enum Drill {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let told = match Cli::parse().drill {
-        Drill::Custody => drill::run().await,
-        Drill::Region => drill::run_region().await,
+    let result = match DrillArgs::parse().drill {
+        DrillKind::Custody => drill::run_custody().await,
+        DrillKind::Region => drill::run_region().await,
     };
-    match told {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }

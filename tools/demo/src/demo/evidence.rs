@@ -1,26 +1,26 @@
 //! The auditor's report. Each of its lines is compared with what the demo did.
 
-use super::Scene;
+use super::DemoState;
 use super::keys::INVOICES;
 use claviger_harness::cluster::CUSTODIANS;
-use claviger_harness::error::{About, Result};
-use claviger_harness::load::all_keys;
-use claviger_harness::pki::{path, uri};
+use claviger_harness::error::{ErrorContext, Result};
+use claviger_harness::load::list_all_keys;
+use claviger_harness::pki::{identity_uri, path};
 use serde_json::Value;
 
 /// Saves a snapshot, generates the report as the auditor, and checks it.
-pub async fn report(scene: &mut Scene) -> Result<()> {
-    scene.tale.step("An auditor asks for evidence");
-    let cluster = &scene.cluster;
-    cluster.upgraded().await?;
+pub async fn check_auditor_report(demo: &mut DemoState) -> Result<()> {
+    demo.narrator.begin_step("An auditor asks for evidence");
+    let cluster = &demo.cluster;
+    cluster.wait_for_feature_level().await?;
     let (snapshot, page) = (cluster.folder.join("demo.snapshot"), cluster.folder.join("report.html"));
     cluster.tool(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&snapshot)])?;
     let auditor = cluster.tool(&cluster.auditor);
     let report = auditor.must(&["report", "--html", path(&page), "--output", "json"])?.json()?;
-    let lines = report["lines"].as_array().about("the report has no lines")?;
+    let lines = report["lines"].as_array().context("the report has no lines")?;
     let (ours, others): (Vec<&Value>, Vec<&Value>) = lines.iter().partition(|line| line["status"] != "not_from_here");
-    let expected = expected(all_keys(cluster).await?.len());
-    scene.tale.same(
+    let expected = expected_report_lines(list_all_keys(cluster).await?.len());
+    demo.narrator.check_eq(
         &(ours.len(), others.len()),
         &(expected.len(), 7),
         "claviger report; each line matches what the demo did:",
@@ -29,19 +29,23 @@ pub async fn report(scene: &mut Scene) -> Result<()> {
         let cells = |row: &Value| {
             columns.split_whitespace().map(|name| row[name].as_str().unwrap_or("?")).collect::<Vec<_>>().join(" ")
         };
-        let mut details: Vec<String> = line["details"].as_array().about("no details")?.iter().map(cells).collect();
+        let mut details: Vec<String> = line["details"].as_array().context("no details")?.iter().map(cells).collect();
         details.sort();
-        let told = format!("{status:<7}  {}", line["title"].as_str().unwrap_or_default());
-        scene.tale.same(&(&line["id"], &line["status"], details), &(&id.into(), &status.into(), sorted(rows)), told)?;
+        let summary = format!("{status:<7}  {}", line["title"].as_str().unwrap_or_default());
+        demo.narrator.check_eq(
+            &(&line["id"], &line["status"], details),
+            &(&id.into(), &status.into(), sorted(rows)),
+            summary,
+        )?;
     }
     let commands = ours.iter().filter_map(|line| line["commands"].as_array()).flatten().filter_map(Value::as_str);
     // `audit verify` names the files of a real host. The next step runs it on ours.
     for command in commands.filter(|command| !command.contains("audit verify")) {
         auditor.must(&command.trim_end_matches(" | head").split(' ').skip(1).collect::<Vec<_>>())?;
     }
-    scene.tale.check(true, "the auditor can run the command of each line")?;
+    demo.narrator.check(true, "the auditor can run the command of each line")?;
     let both = format!("{report}{}", std::fs::read_to_string(&page)?).to_lowercase();
-    scene.tale.check(
+    demo.narrator.check(
         !both.contains("complian"),
         format_args!("the report makes no claim of compliance; the page is {}", page.display()),
     )
@@ -53,9 +57,10 @@ fn sorted(mut rows: Vec<String>) -> Vec<String> {
 }
 
 /// For each line of the report: its id and status, some columns of its details, and their expected values.
-fn expected(keys: usize) -> Vec<(&'static str, &'static str, &'static str, Vec<String>)> {
-    let (root, billing) = (uri("operator", "root"), uri("service", "billing"));
-    let (olga, auditor, custodian) = (uri("operator", "olga"), uri("operator", "audit"), |name| uri("custodian", name));
+fn expected_report_lines(keys: usize) -> Vec<(&'static str, &'static str, &'static str, Vec<String>)> {
+    let (root, billing) = (identity_uri("operator", "root"), identity_uri("service", "billing"));
+    let (olga, auditor, custodian) =
+        (identity_uri("operator", "olga"), identity_uri("operator", "audit"), |name| identity_uri("custodian", name));
     let nodes = |text: &str| (1..=3).map(|node| format!("{node}{text}")).collect();
     let holders = [(&root, "administrator"), (&olga, "operator"), (&auditor, "auditor"), (&billing, "key_user")];
     let roles = holders.iter().map(|(who, role)| format!("{who} {role}"));

@@ -4,78 +4,81 @@
 //! needs code of its own, because the command line does not send one.
 
 mod ceremony;
-mod ending;
 mod evidence;
 mod failover;
+mod finish;
 mod keys;
 pub mod report;
 
-use claviger_harness::cluster::{CUSTODIANS, Cluster, THRESHOLD};
+use claviger_harness::cluster::{CUSTODIANS, ProcessCluster, THRESHOLD};
 use claviger_harness::error::Result;
-use claviger_harness::tale::{Tale, say};
-use report::Report;
+use claviger_harness::narrator::{Narrator, print_line};
+use report::DemoReport;
 
 /// State shared by the steps of the demo.
-pub struct Scene {
+pub struct DemoState {
     /// The cluster of the demo.
-    pub cluster: Cluster,
+    pub cluster: ProcessCluster,
     /// Prints the steps and checks.
-    pub tale: Tale,
+    pub narrator: Narrator,
     /// The contents of `demo.json`.
-    pub report: Report,
+    pub report: DemoReport,
 }
 
 /// Runs the whole demo. A failure names its step.
 pub async fn run(keep: bool) -> Result<()> {
-    let mut tale = Tale::default();
-    say("Claviger: a replicated key store, on three nodes on this machine.");
-    let cluster = nodes(&mut tale).await.inspect_err(|trouble| tale.failed(trouble))?;
-    let mut scene = Scene { cluster, tale, report: Report::default() };
-    let told = story(&mut scene, keep).await;
-    if let Err(trouble) = &told {
-        scene.tale.failed(trouble);
-        leave_for_a_look(&scene, keep)?;
+    let mut narrator = Narrator::default();
+    print_line("Claviger: a replicated key store, on three nodes on this machine.");
+    let cluster = start_nodes(&mut narrator).await.inspect_err(|error| narrator.report_failure(error))?;
+    let mut demo = DemoState { cluster, narrator, report: DemoReport::default() };
+    let result = run_steps(&mut demo, keep).await;
+    if let Err(error) = &result {
+        demo.narrator.report_failure(error);
+        keep_cluster_if_requested(&demo, keep)?;
     }
-    told
+    result
 }
 
-fn leave_for_a_look(scene: &Scene, keep: bool) -> Result<()> {
+fn keep_cluster_if_requested(demo: &DemoState, keep: bool) -> Result<()> {
     if keep {
-        scene.cluster.folder.keep()?;
-        say(format_args!("KEEP=1: the cluster is left for inspection in {}", scene.cluster.folder.path().display()));
+        demo.cluster.folder.keep()?;
+        print_line(format_args!(
+            "KEEP=1: the cluster is left for inspection in {}",
+            demo.cluster.folder.path().display()
+        ));
     }
     Ok(())
 }
 
-async fn story(scene: &mut Scene, keep: bool) -> Result<()> {
-    ceremony::init(scene).await?;
-    ceremony::open(scene).await?;
-    keys::create(scene).await?;
-    keys::encrypt_a_file(scene)?;
-    keys::rotate(scene)?;
-    failover::kill_the_leader(scene).await?;
-    failover::bring_it_back(scene).await?;
-    keys::disable(scene).await?;
-    evidence::report(scene).await?;
-    scene.report.note_nodes(&scene.cluster);
-    ending::books(scene, keep)?;
-    ending::end(scene, keep)
+async fn run_steps(demo: &mut DemoState, keep: bool) -> Result<()> {
+    ceremony::initialize_cluster(demo).await?;
+    ceremony::open_cluster(demo).await?;
+    keys::create_key(demo).await?;
+    keys::encrypt_and_decrypt_file(demo)?;
+    keys::rotate_key(demo)?;
+    failover::kill_leader_under_load(demo).await?;
+    failover::restart_killed_node(demo).await?;
+    keys::disable_key(demo).await?;
+    evidence::check_auditor_report(demo).await?;
+    demo.report.record_nodes(&demo.cluster);
+    finish::verify_audit_logs(demo, keep)?;
+    finish::print_summary(demo, keep)
 }
 
-async fn nodes(tale: &mut Tale) -> Result<Cluster> {
-    tale.step("Three nodes start");
-    let mut cluster = Cluster::prepare(3, "demo")?;
+async fn start_nodes(narrator: &mut Narrator) -> Result<ProcessCluster> {
+    narrator.begin_step("Three nodes start");
+    let mut cluster = ProcessCluster::prepare(3, "demo")?;
     let people = CUSTODIANS.join(", ");
-    tale.tell(
+    narrator.note(
         "two certificate authorities, one for callers and one between nodes; every node has a certificate from each",
     );
-    tale.tell(format_args!(
+    narrator.note(format_args!(
         "five custodians generated their own keys: {people}; any {THRESHOLD} of them can open the cluster"
     ));
     cluster.start_nodes().await?;
     for node in &cluster.nodes {
         let (id, address, pid) = (node.id(), node.address(), node.pid().unwrap_or_default());
-        tale.tell(format_args!("node {id} listens on {address}, process {pid}"));
+        narrator.note(format_args!("node {id} listens on {address}, process {pid}"));
     }
     Ok(cluster)
 }

@@ -1,25 +1,25 @@
 //! `demo.json`: the demo's results, for programs. The end-to-end test verifies them independently.
 
-use claviger_harness::cluster::Cluster;
-use claviger_harness::error::{About, Result};
+use claviger_harness::cluster::ProcessCluster;
+use claviger_harness::error::{ErrorContext, Result};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
 /// The contents of `demo.json`.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Report {
+pub struct DemoReport {
     /// Where the cluster's files are, or were.
     pub folder: PathBuf,
     /// The nodes as they were at the end.
     pub nodes: Vec<NodeReport>,
     /// The leader that was killed.
-    pub killed: Killed,
+    pub killed: KilledNode,
     /// The leader's number before the kill, and its term.
-    pub before: Leader,
+    pub before: LeaderTerm,
     /// The leader's number after the kill, and its term.
-    pub after: Leader,
+    pub after: LeaderTerm,
     /// Longest time without a success around the kill.
-    pub gaps: Gaps,
+    pub gaps: FailoverGaps,
     /// Keys whose creation was acknowledged while the leader was killed, all of them found afterwards.
     pub acknowledged_keys: usize,
     /// How long the demo took, in seconds.
@@ -39,7 +39,7 @@ pub struct NodeReport {
 
 /// The kill.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Killed {
+pub struct KilledNode {
     /// The node's number.
     pub node: u64,
     /// Its process id.
@@ -50,7 +50,7 @@ pub struct Killed {
 
 /// A leader and its term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leader {
+pub struct LeaderTerm {
     /// The node's number.
     pub node: u64,
     /// The term.
@@ -59,7 +59,7 @@ pub struct Leader {
 
 /// The longest gaps of both clients, in milliseconds, and the journals that they were computed from.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Gaps {
+pub struct FailoverGaps {
     /// Between two encryptions.
     pub encrypt_ms: f64,
     /// Between two keys created.
@@ -70,9 +70,9 @@ pub struct Gaps {
     pub create_journal: PathBuf,
 }
 
-impl Report {
+impl DemoReport {
     /// Records the cluster's folder and its running nodes.
-    pub fn note_nodes(&mut self, cluster: &Cluster) {
+    pub fn record_nodes(&mut self, cluster: &ProcessCluster) {
         self.folder = cluster.folder.path().to_owned();
         let running = cluster.nodes.iter().filter_map(|n| Some((n, n.pid()?)));
         self.nodes = running.map(|(n, pid)| NodeReport { id: n.id(), pid, address: n.address().to_string() }).collect();
@@ -80,22 +80,22 @@ impl Report {
 
     /// Writes `target/demo.json`; the folder is that of `CARGO_TARGET_DIR` where it is set.
     pub fn write(&self) -> Result<PathBuf> {
-        let path = path();
+        let path = report_path();
         if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder).about(folder.display())?;
+            std::fs::create_dir_all(folder).context(folder.display())?;
         }
-        std::fs::write(&path, serde_json::to_vec_pretty(self)?).about(path.display())?;
+        std::fs::write(&path, serde_json::to_vec_pretty(self)?).context(path.display())?;
         Ok(path)
     }
 
     /// Reads `demo.json`.
-    pub fn read() -> Result<Report> {
-        Ok(serde_json::from_slice(&std::fs::read(path()).about(path().display())?)?)
+    pub fn read() -> Result<DemoReport> {
+        Ok(serde_json::from_slice(&std::fs::read(report_path()).context(report_path().display())?)?)
     }
 }
 
 /// The path of `demo.json`.
-pub fn path() -> PathBuf {
+pub fn report_path() -> PathBuf {
     let default = || {
         Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is two folders deep").join("target")
     };

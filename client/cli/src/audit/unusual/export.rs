@@ -1,8 +1,8 @@
 //! Reads the JSON lines that `claviger audit search --output json` writes.
 
-use super::History;
+use super::UsageHistory;
 use crate::failure::Failure;
-use crate::files::at;
+use crate::files::file_error;
 use claviger_client::v1;
 use serde::Deserialize;
 use std::fs::File;
@@ -11,11 +11,12 @@ use std::path::Path;
 
 /// Longest line, in bytes. A record has less than 2 KiB; a log shipper may add fields.
 const LINE_BYTES_MAX: u64 = 64 << 10;
-const HOW: &str = "export the records with `claviger audit search --since 35d --output json`: one record on each line";
+const EXPORT_HINT: &str =
+    "export the records with `claviger audit search --since 35d --output json`: one record on each line";
 
 /// The fields that the rules need.
 #[derive(Deserialize)]
-struct Exported {
+struct ExportedRecord {
     node: u64,
     number: u64,
     time: String,
@@ -27,36 +28,40 @@ struct Exported {
     count: u64,
 }
 
-pub fn read(path: &Path, history: &mut History) -> Result<(), Failure> {
-    let file: Box<dyn Read> =
-        if path == Path::new("-") { Box::new(stdin()) } else { Box::new(File::open(path).map_err(|e| at(path, e))?) };
+pub fn read_into_history(path: &Path, history: &mut UsageHistory) -> Result<(), Failure> {
+    let file: Box<dyn Read> = if path == Path::new("-") {
+        Box::new(stdin())
+    } else {
+        Box::new(File::open(path).map_err(|e| file_error(path, e))?)
+    };
     let (mut file, mut line, mut records) = (BufReader::new(file), Vec::new(), 0_u64);
     for number in 1_u64.. {
         line.clear();
-        if (&mut file).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(|e| at(path, e))? == 0 {
+        if (&mut file).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(|e| file_error(path, e))? == 0 {
             break;
         }
         let text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii();
         if !text.is_empty() {
-            let wrong = |why| Failure::new(format!("{}:{number}: {why}", path.display())).next(HOW);
-            history.add(&parse(text).map_err(wrong)?);
+            let wrong =
+                |error| Failure::new(format!("{}:{number}: {error}", path.display())).with_next_step(EXPORT_HINT);
+            history.add_record(&parse_record(text).map_err(wrong)?);
             records += 1;
         }
     }
-    if records == 0 { Err(at(path, "holds no records").next(HOW)) } else { Ok(()) }
+    if records == 0 { Err(file_error(path, "holds no records").with_next_step(EXPORT_HINT)) } else { Ok(()) }
 }
 
-fn parse(line: &[u8]) -> Result<v1::AuditPage, String> {
+fn parse_record(line: &[u8]) -> Result<v1::AuditPage, String> {
     if line.contains(&0) {
         return Err("is compressed, or is UTF-16: unpack it, or save it as UTF-8".into());
     }
     if !line.starts_with(b"{") {
         return Err("is not an audit record in JSON".into());
     }
-    let Exported { node, number, time, caller, operation, outcome, resource, resource_name, count } =
-        serde_json::from_slice(line).map_err(|why| match why.is_eof() {
+    let ExportedRecord { node, number, time, caller, operation, outcome, resource, resource_name, count } =
+        serde_json::from_slice(line).map_err(|error| match error.is_eof() {
             true => "the record is cut off, is spread over several lines, or is longer than 64 KiB".to_owned(),
-            false => format!("is not an audit record: {}", why.to_string().replace(" line 1", "")),
+            false => format!("is not an audit record: {}", error.to_string().replace(" line 1", "")),
         })?;
     let time = Some(time.parse().map_err(|_| "its `time` is not a date with a time, as in RFC 3339")?);
     Ok(v1::AuditPage {

@@ -1,10 +1,10 @@
 //! Turns audit records into counts. It counts each record once, and notices records that are missing.
 
-use crate::display::{is_refusal, page_subjects, unix_ms};
+use crate::display::{audit_record_subjects, is_refusal, to_unix_ms};
 use claviger_client::v1;
 use claviger_core::policy::Operation;
 use claviger_core::time::UnixMs;
-use claviger_unusual::{Event, Hour, Usage};
+use claviger_unusual::{Hour, Usage, UsageEvent};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -32,17 +32,17 @@ const USES: [Operation; 6] = [
 const CREATES: [Operation; 4] =
     [Operation::CreateKey, Operation::ImportKey, Operation::CreateObject, Operation::RegisterObject];
 
-pub fn hour_of(time: UnixMs) -> Hour {
+pub fn to_hour(time: UnixMs) -> Hour {
     // A quarter of the range is still 120,000 years, and leaves room to add days.
     (time.0 / HOUR_MS).min(u64::from(Hour::MAX / 4)) as Hour
 }
 
-pub fn start_of(hour: Hour) -> UnixMs {
+pub fn hour_start(hour: Hour) -> UnixMs {
     UnixMs(u64::from(hour) * HOUR_MS)
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct History {
+pub struct UsageHistory {
     pub usage: Usage,
     /// The hour of the newest record.
     pub newest: Hour,
@@ -50,29 +50,29 @@ pub struct History {
     counted: BTreeMap<u64, BTreeMap<u64, u64>>,
 }
 
-impl History {
-    pub fn add(&mut self, record: &v1::AuditPage) {
-        if !self.is_new(record.node, record.number) {
+impl UsageHistory {
+    pub fn add_record(&mut self, record: &v1::AuditPage) {
+        if !self.mark_if_new(record.node, record.number) {
             return;
         }
         let (hour, caller, [subject, _]) =
-            (hour_of(unix_ms(record.time.as_ref())), &record.caller, &page_subjects(record));
-        let is = |operations: &[Operation]| operations.iter().any(|operation| operation.word() == record.operation);
+            (to_hour(to_unix_ms(record.time.as_ref())), &record.caller, &audit_record_subjects(record));
+        let is = |operations: &[Operation]| operations.iter().any(|operation| operation.as_str() == record.operation);
         let event = match record.outcome.as_str() {
-            outcome if is_refusal(outcome) => Event::Refused { caller, calls: record.count },
-            "ok" if subject.is_empty() => Event::Other,
-            "ok" if is(&DECRYPTS) => Event::Used { caller, key: subject, decryptions: record.count },
-            "ok" if is(&USES) => Event::Used { caller, key: subject, decryptions: 0 },
-            "ok" if is(&CREATES) => Event::KeyCreated { key: subject },
-            "ok" if is(&[Operation::SetRole]) => Event::RightsChanged { identity: subject },
-            _ => Event::Other,
+            outcome if is_refusal(outcome) => UsageEvent::Refused { caller, calls: record.count },
+            "ok" if subject.is_empty() => UsageEvent::Other,
+            "ok" if is(&DECRYPTS) => UsageEvent::Used { caller, key: subject, decryptions: record.count },
+            "ok" if is(&USES) => UsageEvent::Used { caller, key: subject, decryptions: 0 },
+            "ok" if is(&CREATES) => UsageEvent::KeyCreated { key: subject },
+            "ok" if is(&[Operation::SetRole]) => UsageEvent::RightsChanged { identity: subject },
+            _ => UsageEvent::Other,
         };
         self.usage.add(hour, event);
         self.newest = self.newest.max(hour);
     }
 
     /// Notes the number. False if it was counted before.
-    fn is_new(&mut self, node: u64, number: u64) -> bool {
+    fn mark_if_new(&mut self, node: u64, number: u64) -> bool {
         let runs = self.counted.entry(node).or_default();
         let before = runs.range(..=number).next_back().map(|(first, last)| (*first, *last));
         if before.is_some_and(|(_, last)| number <= last) {

@@ -1,8 +1,8 @@
 //! The file of `--state`: what earlier runs have counted and shown. If it is lost, the next run counts the logs again.
 
-use super::{History, hour_of};
+use super::{UsageHistory, to_hour};
 use crate::failure::Failure;
-use crate::files::{self, Readers, at};
+use crate::files::{self, ReadableBy, file_error};
 use claviger_client::v1;
 use claviger_core::time::UnixMs;
 use claviger_unusual::{Day, Finding, Rule};
@@ -12,39 +12,41 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 const FORMAT: u32 = 1;
-const START_OVER: &str = "name another file, or delete this one: the next run then reads the last 29 days again";
+const START_OVER_HINT: &str = "name another file, or delete this one: the next run then reads the last 29 days again";
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct State {
+pub struct UnusualState {
     format: u32,
     /// Lineage and generation. A recovered cluster may have nodes whose logs begin again.
     cluster: Option<(String, u64)>,
     /// The start of the last run that read the logs of all members, in milliseconds since 1970.
     read_until: Option<u64>,
-    pub history: History,
+    pub history: UsageHistory,
     /// The last warning that was printed about retired nodes.
     pub retired: Option<String>,
     shown: BTreeSet<(Day, Rule, String, Option<String>)>,
 }
 
-impl State {
+impl UnusualState {
     /// An empty state if there is no file.
-    pub fn read(path: &Path) -> Result<State, Failure> {
+    pub fn read(path: &Path) -> Result<UnusualState, Failure> {
         let bytes = match std::fs::read(path) {
-            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(State::default()),
-            read => read.map_err(|e| at(path, e))?,
+            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(UnusualState::default()),
+            read => read.map_err(|e| file_error(path, e))?,
         };
-        let state = serde_json::from_slice::<State>(&bytes).ok().filter(|state| state.format == FORMAT);
-        state.ok_or_else(|| at(path, "is not a file that `audit unusual --state` wrote").next(START_OVER))
+        let state = serde_json::from_slice::<UnusualState>(&bytes).ok().filter(|state| state.format == FORMAT);
+        state.ok_or_else(|| {
+            file_error(path, "is not a file that `audit unusual --state` wrote").with_next_step(START_OVER_HINT)
+        })
     }
 
     /// `read_until`: the start of this run, if it read all logs. The next run looks for findings from `from` on, at the latest.
     pub fn write(&mut self, path: &Path, read_until: Option<UnixMs>, from: UnixMs) -> Result<(), Failure> {
         (self.format, self.read_until) = (FORMAT, read_until.map(|until| until.0).or(self.read_until));
-        let day = hour_of(self.read_until().map_or(from, |until| until.min(from))) / 24;
+        let day = to_hour(self.read_until().map_or(from, |until| until.min(from))) / 24;
         self.history.usage.compact(day);
         self.shown.retain(|(shown, ..)| *shown >= day);
-        files::replace(path, &serde_json::to_vec(self).map_err(|e| at(path, e))?, Readers::Owner)
+        files::write_atomically(path, &serde_json::to_vec(self).map_err(|e| file_error(path, e))?, ReadableBy::Owner)
     }
 
     pub fn read_until(&self) -> Option<UnixMs> {
@@ -53,18 +55,16 @@ impl State {
 
     /// Fails if the counts are those of another cluster.
     pub fn check_cluster(&mut self, status: &v1::GetSealStatusResponse) -> Result<(), Failure> {
-        let answers = (hex::encode(&status.lineage), status.generation);
-        match status.lineage.is_empty() || *self.cluster.get_or_insert_with(|| answers.clone()) == answers {
+        let current = (hex::encode(&status.lineage), status.generation);
+        match status.lineage.is_empty() || *self.cluster.get_or_insert_with(|| current.clone()) == current {
             true => Ok(()),
-            false => {
-                Err(Failure::new("the file of --state is of another cluster, or from before a recovery")
-                    .next(START_OVER))
-            }
+            false => Err(Failure::new("the file of --state is of another cluster, or from before a recovery")
+                .with_next_step(START_OVER_HINT)),
         }
     }
 
     /// Marks the finding as shown. False if the same finding was already shown for that day.
-    pub fn note_shown(&mut self, finding: &Finding) -> bool {
+    pub fn mark_shown(&mut self, finding: &Finding) -> bool {
         self.shown.insert((finding.hour / 24, finding.rule, finding.caller.clone(), finding.key.clone()))
     }
 }

@@ -4,9 +4,9 @@
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::config_chain::ConfigChain;
 use crate::crypto::{self, SigningKey};
-use crate::custody::recovery_grant::SignedRecoveryGrant;
+use crate::custody::mandate::SignedMandate;
 use crate::kem::KemPublic;
-use crate::member_list::{Holder, Role};
+use crate::member_list::{MemberRole, ShareHolder};
 use crate::name::{CeremonyId, Digest, Identity, Lineage, NodeId, Signature, VerifyingKey};
 use crate::time::UnixMs;
 use std::fmt;
@@ -63,15 +63,15 @@ impl CeremonyKey {
         w.into_bytes()
     }
 
-    fn presence(&self, index: u8, bearer: &Identity, stays: bool) -> Vec<u8> {
-        [PRESENCE_DOMAIN, &self.challenge(index, bearer), &[u8::from(stays)]].concat()
+    fn presence_signed_bytes(&self, index: u8, bearer: &Identity, no_forwarding: bool) -> Vec<u8> {
+        [PRESENCE_DOMAIN, &self.challenge(index, bearer), &[u8::from(no_forwarding)]].concat()
     }
 
     /// True if shares may be forwarded from `other`: both ceremonies have the same cluster, seal epoch and custodians,
     /// and overlap in time.
-    fn takes_from(&self, other: &CeremonyKey) -> bool {
-        let about = |key: &CeremonyKey| (key.lineage, key.generation, key.seal_epoch, key.custodians);
-        about(self) == about(other) && self.opened < other.expires && other.opened < self.expires
+    fn accepts_shares_from(&self, other: &CeremonyKey) -> bool {
+        let scope = |key: &CeremonyKey| (key.lineage, key.generation, key.seal_epoch, key.custodians);
+        scope(self) == scope(other) && self.opened < other.expires && other.opened < self.expires
     }
 
     /// Signs with the host's identity key.
@@ -109,55 +109,67 @@ impl Canonical for CeremonyKey {
 /// A custodian's signature, with their own key, that they take part in a ceremony. The host of a ceremony holds the share for a
 /// moment and could sign with it, but it cannot make this signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Presence {
+pub struct PresenceProof {
     /// Ed25519 over the ceremony's challenge and `no_forwarding`.
     pub signature: Signature,
     /// True if the share must not go to another ceremony. Otherwise the host may forward it, if shares have arrived at
     /// different hosts.
-    pub stays: bool,
+    pub no_forwarding: bool,
     /// The ceremony to which the custodian offered the share, if its host forwarded the share to another one.
-    pub first: Option<Box<CeremonyKey>>,
+    pub original_ceremony: Option<Box<CeremonyKey>>,
 }
 
-impl Presence {
+impl PresenceProof {
     /// Signs for the bearer of share `index` in the ceremony of `key`. `sign_with_own_key` signs with the bearer's own
     /// key.
     pub fn sign(
         key: &CeremonyKey,
         (index, bearer): (u8, &Identity),
-        stays: bool,
-        own: impl FnOnce(&[u8]) -> Signature,
-    ) -> Presence {
-        Presence { signature: own(&key.presence(index, bearer, stays)), stays, first: None }
+        no_forwarding: bool,
+        sign_with_own_key: impl FnOnce(&[u8]) -> Signature,
+    ) -> PresenceProof {
+        PresenceProof {
+            signature: sign_with_own_key(&key.presence_signed_bytes(index, bearer, no_forwarding)),
+            no_forwarding,
+            original_ceremony: None,
+        }
     }
 
     /// True if the holder signed for the ceremony of `key`, or for one from which the share may be forwarded to it.
-    pub fn is_shown(&self, key: &CeremonyKey, holder: &Holder) -> bool {
-        let first = self.first.as_deref();
-        let came_to = first.unwrap_or(key);
-        let who = &holder.keys;
-        first.is_none_or(|first| !self.stays && key.takes_from(first))
-            && crypto::verify(&who.signing, &came_to.presence(holder.index, &who.identity, self.stays), &self.signature)
+    pub fn is_signed_by(&self, key: &CeremonyKey, holder: &ShareHolder) -> bool {
+        let original = self.original_ceremony.as_deref();
+        let offered_to = original.unwrap_or(key);
+        let holder_keys = &holder.keys;
+        original.is_none_or(|original| !self.no_forwarding && key.accepts_shares_from(original))
+            && crypto::verify(
+                &holder_keys.signing,
+                &offered_to.presence_signed_bytes(holder.index, &holder_keys.identity, self.no_forwarding),
+                &self.signature,
+            )
     }
 
     /// True if the share may be forwarded from ceremony `from` to ceremony `to`.
-    pub fn may_go(&self, from: &CeremonyKey, to: &CeremonyKey) -> bool {
-        !self.stays && to.takes_from(self.first.as_deref().unwrap_or(from))
+    pub fn can_forward(&self, from: &CeremonyKey, to: &CeremonyKey) -> bool {
+        !self.no_forwarding && to.accepts_shares_from(self.original_ceremony.as_deref().unwrap_or(from))
     }
 
     /// This proof, for a ceremony that receives the share from the ceremony of `key`.
-    pub fn passed_on(&self, key: &CeremonyKey) -> Presence {
-        let first = self.first.clone().unwrap_or_else(|| Box::new(key.clone()));
-        Presence { first: Some(first), ..self.clone() }
+    pub fn forwarded_from(&self, key: &CeremonyKey) -> PresenceProof {
+        let original = self.original_ceremony.clone().unwrap_or_else(|| Box::new(key.clone()));
+        PresenceProof { original_ceremony: Some(original), ..self.clone() }
     }
 }
 
-impl Canonical for Presence {
+impl Canonical for PresenceProof {
     fn write(&self, w: &mut Writer) {
-        w.raw(&self.signature.0).bool(self.stays).option(self.first.as_deref());
+        w.raw(&self.signature.0).bool(self.no_forwarding).option(self.original_ceremony.as_deref());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Presence { signature: Signature::read(r)?, stays: r.bool()?, first: r.option()?.map(Box::new) })
+        Ok(PresenceProof {
+            signature: Signature::read(r)?,
+            no_forwarding: r.bool()?,
+            original_ceremony: r.option()?.map(Box::new),
+        })
     }
 }
 
@@ -182,30 +194,36 @@ impl SignedCeremonyKey {
     ///
     /// # Errors
     /// The reason why the key must not be trusted.
-    pub fn trusted(
+    pub fn verify_against_chain(
         &self,
         chain: &ConfigChain,
-        mandate: Option<&SignedRecoveryGrant>,
+        mandate: Option<&SignedMandate>,
         lineage: &Lineage,
         now: UnixMs,
-    ) -> Result<Option<u64>, Distrust> {
+    ) -> Result<Option<u64>, UntrustedCeremony> {
         if chain.lineage() != Some(*lineage) || self.key.lineage != *lineage {
-            return Err(Distrust::OtherCluster);
+            return Err(UntrustedCeremony::OtherCluster);
         }
-        let given = mandate.filter(|signed| signed.mandate.survivor.node == self.key.host && signed.follows(chain));
-        let given = given.map(|signed| &signed.mandate);
-        let member = chain.roster().and_then(|r| r.member(self.key.host)).filter(|m| m.role != Role::Retired);
-        let host = given.map(|mandate| &mandate.survivor).or(member).ok_or(Distrust::UnknownHost)?;
+        let valid_mandate =
+            mandate.filter(|signed| signed.mandate.survivor.node == self.key.host && signed.is_valid_for_chain(chain));
+        let valid_mandate = valid_mandate.map(|signed| &signed.mandate);
+        let member =
+            chain.member_list().and_then(|r| r.member(self.key.host)).filter(|m| m.role != MemberRole::Retired);
+        let host = valid_mandate.map(|mandate| &mandate.survivor).or(member).ok_or(UntrustedCeremony::UnknownHost)?;
         if !self.verify(&host.key) {
-            return Err(Distrust::NotSigned);
+            return Err(UntrustedCeremony::NotSigned);
         }
-        if self.key.expires <= now { Err(Distrust::Expired) } else { Ok(given.map(|mandate| mandate.generation)) }
+        if self.key.expires <= now {
+            Err(UntrustedCeremony::Expired)
+        } else {
+            Ok(valid_mandate.map(|mandate| mandate.generation))
+        }
     }
 }
 
 /// Why a custodian must not encrypt a share to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Distrust {
+pub enum UntrustedCeremony {
     /// The ceremony, or the genesis record sent with it, belongs to another cluster than the share.
     OtherCluster,
     /// The newest member list does not contain the host.
@@ -215,15 +233,15 @@ pub enum Distrust {
     Expired,
 }
 
-impl fmt::Display for Distrust {
+impl fmt::Display for UntrustedCeremony {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Distrust::OtherCluster => "the ceremony belongs to another cluster than the share",
-            Distrust::UnknownHost => "the ceremony's host does not belong to the cluster",
-            Distrust::NotSigned => "the ceremony's key is not signed by its host",
-            Distrust::Expired => "the ceremony has expired, or this machine's clock is wrong",
+            UntrustedCeremony::OtherCluster => "the ceremony belongs to another cluster than the share",
+            UntrustedCeremony::UnknownHost => "the ceremony's host does not belong to the cluster",
+            UntrustedCeremony::NotSigned => "the ceremony's key is not signed by its host",
+            UntrustedCeremony::Expired => "the ceremony has expired, or this machine's clock is wrong",
         })
     }
 }
 
-impl std::error::Error for Distrust {}
+impl std::error::Error for UntrustedCeremony {}

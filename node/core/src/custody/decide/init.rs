@@ -5,15 +5,15 @@ use crate::approval::ApprovalPolicy;
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::codec::Canonical;
 use crate::crypto::sha256;
-use crate::custody::key_slot::{KeySlot, Root, SlotKek, SlotKind, slots_digest};
+use crate::custody::key_slot::{KeySlot, RootKey, SlotKek, SlotKind, slots_digest};
 use crate::custody::share::{self, Share, ShareContext};
 use crate::custody::share_verification::ShareVerification;
-use crate::decide::approvals::POLICY;
+use crate::decide::approvals::POLICY_KEY;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::keyring::{Keyring, SlotPublic};
 use crate::material::WrappingKeys;
-use crate::member_list::{CustodianKeys, Custodians, Genesis, Holder, SignedGenesis};
+use crate::member_list::{CustodianKeys, Custodians, Genesis, ShareHolder, SignedGenesis};
 use crate::name::{Digest, Identity, Lineage, Segment, TxnId};
 use crate::policy::{GrantRecord, RoleBinding, RoleKind, RoleSet};
 use crate::record::{RecordKey, Table};
@@ -29,14 +29,14 @@ const FIRST_EPOCH: u32 = 1;
 
 pub struct ClusterInit {
     /// The genesis, signed by every node.
-    pub founding: SignedGenesis,
+    pub signed_genesis: SignedGenesis,
     /// At least one.
     pub administrators: Vec<Identity>,
     pub grants: Vec<GrantRecord>,
     /// The key of the static slot, for a cluster without custodians.
     pub static_key: Option<Secret32>,
     /// True if keys may be created before every custodian has verified their share.
-    pub unproven: bool,
+    pub allow_unverified_shares: bool,
     /// The calls that need custodians' approval from the start. None: no call does.
     pub approvals: Option<ApprovalPolicy>,
 }
@@ -46,16 +46,16 @@ pub const SPARES_MIN: usize = 2;
 
 /// Refuses fewer than [`SPARES_MIN`] spare shares, unless `allow_few`: after the loss of two shares, all keys could be
 /// lost.
-pub fn enough_spares(threshold: u8, count: usize, insists: bool) -> Result<(), InvalidRequest> {
+pub fn check_spare_shares(threshold: u8, count: usize, allow_few: bool) -> Result<(), InvalidRequest> {
     let few = count < usize::from(threshold) + SPARES_MIN;
-    if few && !insists { Err(InvalidRequest::BadRequest(FEW_SPARES)) } else { Ok(()) }
+    if few && !allow_few { Err(InvalidRequest::BadRequest(FEW_SPARES)) } else { Ok(()) }
 }
 
 const FEW_SPARES: &str = "at least two shares more than open the cluster, as all keys are lost if too few are left; or \
                           the option that allows fewer";
 
 /// A share to hand to its holder. It is not stored anywhere.
-pub struct Dealt {
+pub struct DealtShare {
     pub holder: CustodianKeys,
     pub share: Share,
     pub cluster: Segment,
@@ -66,7 +66,7 @@ pub struct ClusterInitTxn {
     /// Must be proposed first and in a batch of its own, signed with the new transaction key.
     pub txn: Txn,
     /// In order of index. Empty for a cluster with a static slot.
-    pub shares: Vec<Dealt>,
+    pub shares: Vec<DealtShare>,
 }
 
 /// Generates the unsealing key, the root key and the wrapping keys, deals the shares, and writes the first transaction.
@@ -75,50 +75,54 @@ pub struct ClusterInitTxn {
 /// # Errors
 /// `BadRequest`; `RolesExclude` if a key user would be administrator.
 pub fn init_cluster(req: ClusterInit, keyring: &mut Keyring, drbg: &mut Drbg) -> Result<ClusterInitTxn, Error> {
-    check(&req, keyring)?;
-    let genesis = &req.founding.genesis;
+    validate_request(&req, keyring)?;
+    let genesis = &req.signed_genesis.genesis;
     let lineage = Lineage(sha256(&[&genesis.signed_bytes()]).0);
-    let root = Root::new(1, Secret32::of(drbg.fresh()));
+    let root = RootKey::new(1, Secret32::from_fresh(drbg.fresh()));
     let locked = match &req.static_key {
-        Some(file) => lock_with_file(file, &root, &lineage, drbg)?,
+        Some(file) => lock_with_static_key(file, &root, &lineage, drbg)?,
         None => lock_with_shares(genesis, &root, lineage, drbg)?,
     };
-    keyring.remember_slot(SlotPublic { number: FIRST_SLOT, public: locked.slot.public.clone() });
-    keyring.begin(genesis.initialized_at);
+    keyring.upsert_slot(SlotPublic { number: FIRST_SLOT, public: locked.slot.public.clone() });
+    keyring.set_first_term_start(genesis.initialized_at);
     let mut puts = Puts::default();
-    puts.open(RecordKey::only(Table::Genesis), &req.founding);
-    puts.open(RecordKey::only(Table::MemberList), &genesis.roster);
-    puts.open(locked.slot.key(), &locked.slot);
+    puts.push_plain(RecordKey::singleton(Table::Genesis), &req.signed_genesis);
+    puts.push_plain(RecordKey::singleton(Table::MemberList), &genesis.member_list);
+    puts.push_plain(locked.slot.record_key(), &locked.slot);
     if let Some(custodians) = &locked.custodians {
-        puts.open(RecordKey::only(Table::Custodians), custodians);
-        let proven = ShareVerification { epoch: custodians.epoch, unproven: req.unproven, shares: Vec::new() };
-        puts.open(RecordKey::only(Table::Proven), &proven);
+        puts.push_plain(RecordKey::singleton(Table::Custodians), custodians);
+        let proven = ShareVerification {
+            epoch: custodians.epoch,
+            allow_unverified_shares: req.allow_unverified_shares,
+            shares: Vec::new(),
+        };
+        puts.push_plain(RecordKey::singleton(Table::Proven), &proven);
         if let Some(policy) = &req.approvals {
-            puts.open(POLICY(), policy);
+            puts.push_plain(POLICY_KEY(), policy);
         }
     }
     let sealed = keyring.seal(&root, &lineage, drbg.fresh());
-    puts.open(
-        RecordKey::numbered(Table::ClusterConfig, 0),
-        &first_link(&req, &locked, &root, lineage, &sealed, keyring),
+    puts.push_plain(
+        RecordKey::from_number(Table::ClusterConfig, 0),
+        &sign_first_config(&req, &locked, &root, lineage, &sealed, keyring),
     );
-    puts.raw(RecordKey::only(Table::Keyring), sealed);
+    puts.push_raw(RecordKey::singleton(Table::Keyring), sealed);
     let wrapping_keys = WrappingKeys::generate(drbg).seal(keyring, &lineage, drbg);
-    puts.sealed(keyring, &lineage, keyring.buckets_record(), &wrapping_keys, drbg);
-    role_bindings(&req)
+    puts.push_sealed(keyring, &lineage, keyring.buckets_record_key(), &wrapping_keys, drbg);
+    initial_role_bindings(&req)
         .into_values()
-        .for_each(|role_binding| puts.open(RoleBinding::key(&role_binding.identity), &role_binding));
+        .for_each(|role_binding| puts.push_plain(RoleBinding::record_key(&role_binding.identity), &role_binding));
     for grant in &req.grants {
-        puts.sealed(keyring, &lineage, keyring.grant_record(&grant.identity), &grant.to_bytes(), drbg);
+        puts.push_sealed(keyring, &lineage, keyring.grant_record_key(&grant.identity), &grant.to_bytes(), drbg);
     }
-    Ok(ClusterInitTxn { txn: puts.txn(&req, drbg), shares: locked.shares })
+    Ok(ClusterInitTxn { txn: puts.into_txn(&req, drbg), shares: locked.shares })
 }
 
 /// The first slot, and the shares that unlock it.
-struct Locked {
+struct InitialSlot {
     slot: KeySlot,
     custodians: Option<Custodians>,
-    shares: Vec<Dealt>,
+    shares: Vec<DealtShare>,
 }
 
 /// The records of the first transaction.
@@ -126,36 +130,36 @@ struct Locked {
 struct Puts(Vec<Put>);
 
 impl Puts {
-    fn raw(&mut self, key: RecordKey, value: Vec<u8>) {
+    fn push_raw(&mut self, key: RecordKey, value: Vec<u8>) {
         self.0.push(Put { key, value });
     }
 
-    fn open(&mut self, key: RecordKey, value: &impl Canonical) {
-        self.raw(key, value.to_bytes());
+    fn push_plain(&mut self, key: RecordKey, value: &impl Canonical) {
+        self.push_raw(key, value.to_bytes());
     }
 
-    fn sealed(&mut self, keyring: &Keyring, lineage: &Lineage, key: RecordKey, plaintext: &[u8], drbg: &mut Drbg) {
-        self.raw(key, keyring.seal_record(lineage, &key, 0, plaintext, drbg.fresh()));
+    fn push_sealed(&mut self, keyring: &Keyring, lineage: &Lineage, key: RecordKey, plaintext: &[u8], drbg: &mut Drbg) {
+        self.push_raw(key, keyring.seal_record(lineage, &key, 0, plaintext, drbg.fresh()));
     }
 
     /// The transaction's preconditions require that none of the records exists.
-    fn txn(self, req: &ClusterInit, drbg: &mut Drbg) -> Txn {
+    fn into_txn(self, req: &ClusterInit, drbg: &mut Drbg) -> Txn {
         let txn = Txn {
-            id: TxnId(drbg.fresh().spend()),
+            id: TxnId(drbg.fresh().into_bytes()),
             txn_count: 0,
-            decided_at: req.founding.genesis.initialized_at,
+            decided_at: req.signed_genesis.genesis.initialized_at,
             preconditions: self.0.iter().map(|put| Precondition::Exact(put.key, 0)).collect(),
             puts: self.0,
             deletes: Vec::new(),
             effect: Effect::Init,
         };
-        assert!(txn.relies_on_what_it_writes(), "a founding writes every record once");
+        assert!(txn.has_precondition_for_every_write(), "a founding writes every record once");
         txn
     }
 }
 
-fn check(req: &ClusterInit, keyring: &Keyring) -> Result<(), Error> {
-    let genesis = &req.founding.genesis;
+fn validate_request(req: &ClusterInit, keyring: &Keyring) -> Result<(), Error> {
+    let genesis = &req.signed_genesis.genesis;
     let key = keyring.txn_key();
     if key.public != genesis.txn_public {
         return Err(InternalError("the genesis names another transaction key").into());
@@ -164,16 +168,19 @@ fn check(req: &ClusterInit, keyring: &Keyring) -> Result<(), Error> {
         return Err(InvalidRequest::BadRequest("either custodians or a static slot").into());
     }
     if let Some(policy) = &req.approvals {
-        policy.suits_new_cluster(genesis.threshold, genesis.custodians.len())?;
+        policy.check_for_new_cluster(genesis.threshold, genesis.custodians.len())?;
     }
-    Ok(check_people(&req.administrators, &req.grants)?)
+    Ok(validate_administrators_and_grants(&req.administrators, &req.grants)?)
 }
 
 /// Checks the first administrators and key users.
 ///
 /// # Errors
 /// `BadRequest` without an administrator, and for a key user who is named twice or has no grant; `RolesExclude`.
-pub fn check_people(administrators: &[Identity], grants: &[GrantRecord]) -> Result<(), InvalidRequest> {
+pub fn validate_administrators_and_grants(
+    administrators: &[Identity],
+    grants: &[GrantRecord],
+) -> Result<(), InvalidRequest> {
     if administrators.is_empty() {
         return Err(InvalidRequest::BadRequest("at least one administrator"));
     }
@@ -185,14 +192,24 @@ pub fn check_people(administrators: &[Identity], grants: &[GrantRecord]) -> Resu
     if users.iter().any(|user| administrators.contains(user)) { Err(InvalidRequest::RolesExclude) } else { Ok(()) }
 }
 
-fn lock_with_file(file: &Secret32, root: &Root, lineage: &Lineage, drbg: &mut Drbg) -> Result<Locked, Error> {
+fn lock_with_static_key(
+    file: &Secret32,
+    root: &RootKey,
+    lineage: &Lineage,
+    drbg: &mut Drbg,
+) -> Result<InitialSlot, Error> {
     let file = Secret32::copy_from(file.expose()).ok_or(InternalError("a 32-byte key has another width"))?;
-    let slot = KeySlot::make(FIRST_SLOT, SlotKind::Static, &SlotKek::static_key(file), root, lineage, drbg);
-    Ok(Locked { slot, custodians: None, shares: Vec::new() })
+    let slot = KeySlot::generate(FIRST_SLOT, SlotKind::Static, &SlotKek::from_static_key(file), root, lineage, drbg);
+    Ok(InitialSlot { slot, custodians: None, shares: Vec::new() })
 }
 
-fn lock_with_shares(genesis: &Genesis, root: &Root, lineage: Lineage, drbg: &mut Drbg) -> Result<Locked, Error> {
-    let sharing = Sharing {
+fn lock_with_shares(
+    genesis: &Genesis,
+    root: &RootKey,
+    lineage: Lineage,
+    drbg: &mut Drbg,
+) -> Result<InitialSlot, Error> {
+    let sharing = SharingPlan {
         cluster: &genesis.cluster,
         region: &genesis.region,
         epoch: FIRST_EPOCH,
@@ -200,12 +217,12 @@ fn lock_with_shares(genesis: &Genesis, root: &Root, lineage: Lineage, drbg: &mut
         custodians: &genesis.custodians,
         slot: FIRST_SLOT,
     };
-    let (slot, custodians, shares) = sharing.deal(root, lineage, drbg)?;
-    Ok(Locked { slot, custodians: Some(custodians), shares })
+    let (slot, custodians, shares) = sharing.deal_shares(root, lineage, drbg)?;
+    Ok(InitialSlot { slot, custodians: Some(custodians), shares })
 }
 
 /// The holders of the shares of one epoch, and the slot that the shares unlock.
-pub(crate) struct Sharing<'a> {
+pub(crate) struct SharingPlan<'a> {
     pub cluster: &'a Segment,
     pub region: &'a Segment,
     pub epoch: u32,
@@ -214,34 +231,34 @@ pub(crate) struct Sharing<'a> {
     pub slot: u32,
 }
 
-impl Sharing<'_> {
+impl SharingPlan<'_> {
     /// Generates an unsealing key, locks a slot with it, and splits it into shares. Then combines shares once to check
     /// that they unlock the slot: otherwise the fault would show only when the cluster must be unsealed.
-    pub fn deal(
+    pub fn deal_shares(
         &self,
-        root: &Root,
+        root: &RootKey,
         lineage: Lineage,
         drbg: &mut Drbg,
-    ) -> Result<(KeySlot, Custodians, Vec<Dealt>), Error> {
+    ) -> Result<(KeySlot, Custodians, Vec<DealtShare>), Error> {
         let count = u8::try_from(self.custodians.len()).map_err(|_| InvalidRequest::TooManyInRequest("custodians"))?;
         let context =
             ShareContext::new(lineage, self.region.clone(), self.epoch, self.threshold, count).map_err(|_| {
                 InvalidRequest::BadRequest("a threshold from 2 to the number of custodians, and those at most 64")
             })?;
-        let unsealing = Secret32::of(drbg.fresh());
-        let slot_kek = SlotKek::custodians(&unsealing, &context, self.slot);
+        let unsealing = Secret32::from_fresh(drbg.fresh());
+        let slot_kek = SlotKek::from_unsealing_secret(&unsealing, &context, self.slot);
         let kind = SlotKind::Custodians { epoch: self.epoch };
-        let slot = KeySlot::make(self.slot, kind, &slot_kek, root, &lineage, drbg);
+        let slot = KeySlot::generate(self.slot, kind, &slot_kek, root, &lineage, drbg);
         let shares = share::deal(&unsealing, &context, drbg);
-        let holders = self.custodians.iter().zip(&shares).map(|(keys, share)| holder(keys, share)).collect();
+        let holders = self.custodians.iter().zip(&shares).map(|(keys, share)| new_holder(keys, share)).collect();
         let custodians =
             Custodians { region: self.region.clone(), epoch: self.epoch, threshold: self.threshold, holders };
-        let (enough, useless) =
+        let (enough, unusable_shares) =
             (&shares[shares.len() - usize::from(self.threshold)..], InternalError("shares that open nothing"));
-        let again = share::combine(enough, &context, &custodians.holders).map_err(|_| useless)?;
-        let slot_kek = SlotKek::custodians(&again, &context, self.slot);
-        slot.unlock(&slot_kek, &lineage, &root.commitment(&lineage)).ok_or(useless)?;
-        let deal = |(keys, share): (&CustodianKeys, Share)| Dealt {
+        let recombined = share::combine(enough, &context, &custodians.holders).map_err(|_| unusable_shares)?;
+        let slot_kek = SlotKek::from_unsealing_secret(&recombined, &context, self.slot);
+        slot.unlock(&slot_kek, &lineage, &root.commitment(&lineage)).ok_or(unusable_shares)?;
+        let deal = |(keys, share): (&CustodianKeys, Share)| DealtShare {
             holder: keys.clone(),
             share,
             cluster: self.cluster.clone(),
@@ -251,21 +268,21 @@ impl Sharing<'_> {
     }
 }
 
-fn holder(keys: &CustodianKeys, share: &Share) -> Holder {
-    Holder { keys: keys.clone(), index: share.index(), digest: share.digest(), proof_key: share.proof_key() }
+fn new_holder(keys: &CustodianKeys, share: &Share) -> ShareHolder {
+    ShareHolder { keys: keys.clone(), index: share.index(), digest: share.digest(), proof_key: share.proof_key() }
 }
 
-fn first_link(
+fn sign_first_config(
     req: &ClusterInit,
-    locked: &Locked,
-    root: &Root,
+    locked: &InitialSlot,
+    root: &RootKey,
     lineage: Lineage,
     keyring_value: &[u8],
     keyring: &Keyring,
 ) -> SignedConfig {
     // Without custodians there is no such record, and the cluster config holds the hash of empty input.
     let custodians = locked.custodians.as_ref().map(Canonical::to_bytes).unwrap_or_default();
-    keyring.sign_header(ClusterConfig {
+    keyring.sign_config(ClusterConfig {
         lineage,
         generation: FIRST_GENERATION,
         number: 0,
@@ -275,7 +292,7 @@ fn first_link(
         txn_key: keyring.txn_key(),
         root_commitment: root.commitment(&lineage),
         slots: slots_digest(std::slice::from_ref(&locked.slot)),
-        roster: sha256(&[&req.founding.genesis.roster.to_bytes()]),
+        member_list: sha256(&[&req.signed_genesis.genesis.member_list.to_bytes()]),
         custodians: sha256(&[&custodians]),
         keyring: sha256(&[keyring_value]),
         mandate: None,
@@ -284,9 +301,9 @@ fn first_link(
 }
 
 /// One role binding for each administrator and custodian. A person may be both.
-fn role_bindings(req: &ClusterInit) -> BTreeMap<Identity, RoleBinding> {
+fn initial_role_bindings(req: &ClusterInit) -> BTreeMap<Identity, RoleBinding> {
     let administrators = req.administrators.iter().map(|identity| (identity, RoleKind::Administrator));
-    let custodians = req.founding.genesis.custodians.iter().map(|keys| (&keys.identity, RoleKind::Custodian));
+    let custodians = req.signed_genesis.genesis.custodians.iter().map(|keys| (&keys.identity, RoleKind::Custodian));
     let mut all = BTreeMap::new();
     for (identity, kind) in administrators.chain(custodians) {
         let none = || RoleBinding { identity: identity.clone(), roles: RoleSet::default() };

@@ -1,14 +1,16 @@
 //! HSM slots beside the custodians' slot: adds and removes them, and arms them again after a seal-all, once custodians
 //! have unsealed the cluster.
 
-use super::root_key::{Next, Turned, all_slots, at_will, relocked, slots};
-use super::seal::{following, newest_header, place};
+use super::root_key::{
+    KeyringUpdate, NextRootKey, check_room_for_optional_rotation, read_slots, reseal_slots, slots_collection,
+};
+use super::seal::{config_record_key, newest_config, next_config};
 use crate::cluster_config::ClusterConfig;
 use crate::codec::Canonical;
-use crate::custody::key_slot::{KeySlot, Root, SLOTS_MAX, SlotKind, slots_digest};
-use crate::custody::resharing::Underway;
-use crate::decide::draft::{Draft, unasked};
-use crate::decide::members::roster;
+use crate::custody::key_slot::{KeySlot, RootKey, SLOTS_MAX, SlotKind, slots_digest};
+use crate::custody::resharing::PendingResharing;
+use crate::decide::draft::{TxnDraft, background_txn};
+use crate::decide::members::read_member_list;
 use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest, UnavailableReason};
@@ -17,8 +19,8 @@ use crate::member_list::MemberList;
 use crate::mutation;
 use crate::name::NodeId;
 use crate::policy::{AddSlot, Permit, RemoveSlot, RequireSlots};
-use crate::record::{RecordKey, Table, View};
-use crate::sealed_records::read_open;
+use crate::record::{RecordKey, RecordView, Table};
+use crate::sealed_records::read_clear;
 use crate::txn::{Precondition, Put, Txn};
 use std::collections::BTreeSet;
 
@@ -27,12 +29,12 @@ use std::collections::BTreeSet;
 ///
 /// # Errors
 /// `TooMany`.
-pub fn free_slot(view: &dyn View) -> Result<u32, Error> {
-    let slots = slots(view)?;
+pub fn next_slot_number(view: &dyn RecordView) -> Result<u32, Error> {
+    let slots = read_slots(view)?;
     if slots.len() >= SLOTS_MAX {
         return Err(InvalidRequest::TooMany("slots").into());
     }
-    let dealt = read_open::<Underway>(view, &RecordKey::only(Table::Resharing))?;
+    let dealt = read_clear::<PendingResharing>(view, &RecordKey::singleton(Table::Resharing))?;
     let last = slots.last().map_or(0, |slot| slot.number).max(dealt.map_or(0, |(one, _)| one.resharing().slot.number));
     last.checked_add(1).ok_or(InvalidRequest::TooMany("slots").into())
 }
@@ -42,27 +44,31 @@ pub fn free_slot(view: &dyn View) -> Result<u32, Error> {
 const HSM_NODES_MIN: usize = 2;
 
 /// Number of members with HSM slots.
-fn hsm_nodes(slots: &[KeySlot], roster: &MemberList) -> usize {
-    let present = roster.present();
-    let of = |slot: &KeySlot| match slot.kind {
+fn count_hsm_nodes(slots: &[KeySlot], member_list: &MemberList) -> usize {
+    let present = member_list.active_nodes();
+    let hsm_node = |slot: &KeySlot| match slot.kind {
         SlotKind::Hsm { node, .. } => present.contains(&node).then_some(node),
         SlotKind::Custodians { .. } | SlotKind::Static => None,
     };
-    slots.iter().filter_map(of).collect::<BTreeSet<NodeId>>().len()
+    slots.iter().filter_map(hsm_node).collect::<BTreeSet<NodeId>>().len()
 }
 
 /// Refuses to remove an HSM that unsealing needs. `remaining` are the slots of `all` that stay.
-pub(crate) fn enough_hsms(all: &[KeySlot], left: &[KeySlot], roster: &MemberList) -> Result<(), InvalidRequest> {
-    let (before, after) = (hsm_nodes(all, roster), hsm_nodes(left, roster));
-    let too_few = takes_both(left) && after < HSM_NODES_MIN && after < before;
+pub(crate) fn check_enough_hsms_remain(
+    all: &[KeySlot],
+    remaining: &[KeySlot],
+    member_list: &MemberList,
+) -> Result<(), InvalidRequest> {
+    let (before, after) = (count_hsm_nodes(all, member_list), count_hsm_nodes(remaining, member_list));
+    let too_few = requires_custodians_and_hsm(remaining) && after < HSM_NODES_MIN && after < before;
     if too_few { Err(InvalidRequest::LastHsm) } else { Ok(()) }
 }
 
 /// True if two nodes have separate HSMs: each unlocks a slot of its own node, and none of the other's. One HSM that two
 /// nodes share counts as one. `unlocked`: for each node, the numbers of the slots that its HSM unlocks.
 pub fn has_two_hsms(slots: &[KeySlot], unlocked: &[(NodeId, Vec<u32>)]) -> bool {
-    let unlocks = |(_, numbers): &(NodeId, Vec<u32>), of: NodeId| {
-        let theirs = |slot: &&KeySlot| matches!(slot.kind, SlotKind::Hsm { node, .. } if node == of);
+    let unlocks = |(_, numbers): &(NodeId, Vec<u32>), owner: NodeId| {
+        let theirs = |slot: &&KeySlot| matches!(slot.kind, SlotKind::Hsm { node, .. } if node == owner);
         slots.iter().filter(theirs).any(|slot| numbers.contains(&slot.number))
     };
     let own = |one: &(NodeId, Vec<u32>)| unlocks(one, one.0);
@@ -72,8 +78,8 @@ pub fn has_two_hsms(slots: &[KeySlot], unlocked: &[(NodeId, Vec<u32>)]) -> bool 
 }
 
 /// True if unsealing needs custodians and an HSM together, false if either is enough.
-pub fn takes_both(slots: &[KeySlot]) -> bool {
-    slots.iter().any(|slot| slot.half)
+pub fn requires_custodians_and_hsm(slots: &[KeySlot]) -> bool {
+    slots.iter().any(|slot| slot.holds_half)
 }
 
 /// Adds a slot that an HSM locks, with the current root key. The outcome is its number.
@@ -83,14 +89,14 @@ pub fn takes_both(slots: &[KeySlot]) -> bool {
 pub fn add_slot(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<AddSlot>,
-    (slot, root): (&KeySlot, &Root),
+    (slot, root): (&KeySlot, &RootKey),
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
-    if slot.root != root.number() || slot.number != free_slot(txn_ctx.view)? {
+    if slot.root != root.number() || slot.number != next_slot_number(txn_ctx.view)? {
         return Err(UnavailableReason::Contended.into());
     }
-    let (mut all, mut known) = (slots(txn_ctx.view)?, txn_ctx.keyring.slots().to_vec());
+    let (mut all, mut known) = (read_slots(txn_ctx.view)?, txn_ctx.keyring.slots().to_vec());
     if all.len() >= SLOTS_MAX - 1 {
         // Resharing needs one free slot beside the old ones.
         return Err(InvalidRequest::TooMany("slots").into());
@@ -99,29 +105,32 @@ pub fn add_slot(
     all.push(slot.clone());
     let keyring = txn_ctx.keyring.with_slots(known);
     let mut changed = vec![slot.clone()];
-    if takes_both(&all) {
+    if requires_custodians_and_hsm(&all) {
         // The new slot gets a half of the root key. The existing halves are not stored, so all slots get new ones.
-        all = relocked(txn_ctx, root, &keyring, &all, drbg)?;
+        all = reseal_slots(txn_ctx, root, &keyring, &all, drbg)?;
         changed.clone_from(&all);
     }
-    let name = |header: &mut ClusterConfig| header.slots = slots_digest(&all);
-    let renewed = Turned::under_the_same(txn_ctx, root, &keyring, name, drbg)?;
-    let mut draft = Draft::by(txn_ctx, &permit);
-    renewed.write(&mut draft);
-    draft.also(Precondition::Members(all_slots(), txn_ctx.view.members_version(&all_slots())));
-    draft.rely(&RecordKey::only(Table::Resharing));
-    changed.iter().for_each(|slot| draft.put_open(slot.key(), slot));
-    Ok(draft.finish_numbered(metadata, slot.number.into(), drbg))
+    let update_config = |config: &mut ClusterConfig| config.slots = slots_digest(&all);
+    let update = KeyringUpdate::with_same_root(txn_ctx, root, &keyring, update_config, drbg)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    update.write_to_draft(&mut draft);
+    draft.add_precondition(Precondition::Members(
+        slots_collection(),
+        txn_ctx.view.collection_version(&slots_collection()),
+    ));
+    draft.require_unchanged(&RecordKey::singleton(Table::Resharing));
+    changed.iter().for_each(|slot| draft.put_clear(slot.record_key(), slot));
+    Ok(draft.finish_with_number(metadata, slot.number.into(), drbg))
 }
 
 /// The slot of that number, if the HSM of that node locks it.
 ///
 /// # Errors
 /// `NotFound`; `BadRequest` for the custodians' slot, or one of another node.
-pub fn slot_of_hsm(view: &dyn View, number: u32, node: NodeId) -> Result<KeySlot, Error> {
-    let slot = slots(view)?.into_iter().find(|slot| slot.number == number).ok_or(InvalidRequest::NotFound)?;
+pub fn find_hsm_slot(view: &dyn RecordView, number: u32, node: NodeId) -> Result<KeySlot, Error> {
+    let slot = read_slots(view)?.into_iter().find(|slot| slot.number == number).ok_or(InvalidRequest::NotFound)?;
     match slot.kind {
-        SlotKind::Hsm { node: of, .. } if of == node => Ok(slot),
+        SlotKind::Hsm { node: owner, .. } if owner == node => Ok(slot),
         SlotKind::Hsm { .. } => Err(InvalidRequest::BadRequest("the node whose HSM the slot is of").into()),
         SlotKind::Custodians { .. } | SlotKind::Static => {
             let wanted = "the number of an HSM's slot; to replace the custodians' slot, deal new shares";
@@ -138,19 +147,20 @@ pub fn slot_of_hsm(view: &dyn View, number: u32, node: NodeId) -> Result<KeySlot
 pub fn remove_slot(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RemoveSlot>,
-    ((number, node), next): ((u32, NodeId), &Next),
+    ((number, node), next): ((u32, NodeId), &NextRootKey),
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
-    let (all, gone) = (slots(txn_ctx.view)?, slot_of_hsm(txn_ctx.view, number, node)?);
-    let left: Vec<KeySlot> = all.iter().filter(|slot| slot.number != number).cloned().collect();
-    enough_hsms(&all, &left, &roster(txn_ctx.view)?)?;
+    let (all, removed) = (read_slots(txn_ctx.view)?, find_hsm_slot(txn_ctx.view, number, node)?);
+    let remaining: Vec<KeySlot> = all.iter().filter(|slot| slot.number != number).cloned().collect();
+    check_enough_hsms_remain(&all, &remaining, &read_member_list(txn_ctx.view)?)?;
     let known = txn_ctx.keyring.slots().iter().filter(|slot| slot.number != number).cloned().collect();
-    let turned = Turned::to(txn_ctx, next, &txn_ctx.keyring.with_slots(known), &left, |_| {}, drbg)?;
-    let mut draft = Draft::by(txn_ctx, &permit);
-    turned.write(&mut draft);
-    draft.delete(gone.key());
-    Ok(draft.finish_numbered(metadata, number.into(), drbg))
+    let update =
+        KeyringUpdate::with_new_root(txn_ctx, next, &txn_ctx.keyring.with_slots(known), &remaining, |_| {}, drbg)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    update.write_to_draft(&mut draft);
+    draft.delete(removed.record_key());
+    Ok(draft.finish_with_number(metadata, number.into(), drbg))
 }
 
 /// Sets whether unsealing needs custodians and an HSM together, or only one of them. Also rotates the root key: old
@@ -158,72 +168,74 @@ pub fn remove_slot(
 ///
 /// # Errors
 /// `BadRequest` without custodians; `LastHsm` with too few HSMs; as for `rotate_root`.
-pub fn require_slots(
+pub fn set_slot_requirement(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RequireSlots>,
-    (both, next): (bool, &Next),
+    (both, next): (bool, &NextRootKey),
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
-    let mut slots = slots(txn_ctx.view)?;
+    let mut slots = read_slots(txn_ctx.view)?;
     if slots.iter().any(|slot| slot.kind == SlotKind::Static) {
         return Err(InvalidRequest::BadRequest("a cluster that custodians open; this one has a static slot").into());
     }
-    at_will(txn_ctx)?;
-    slots.iter_mut().for_each(|slot| slot.half = both);
-    if both && hsm_nodes(&slots, &roster(txn_ctx.view)?) < HSM_NODES_MIN {
+    check_room_for_optional_rotation(txn_ctx)?;
+    slots.iter_mut().for_each(|slot| slot.holds_half = both);
+    if both && count_hsm_nodes(&slots, &read_member_list(txn_ctx.view)?) < HSM_NODES_MIN {
         return Err(InvalidRequest::LastHsm.into());
     }
-    let turned = Turned::to(txn_ctx, next, txn_ctx.keyring, &slots, |_| {}, drbg)?;
-    let mut draft = Draft::by(txn_ctx, &permit);
-    turned.write(&mut draft);
-    Ok(draft.finish_numbered(metadata, next.root.number().into(), drbg))
+    let update = KeyringUpdate::with_new_root(txn_ctx, next, txn_ctx.keyring, &slots, |_| {}, drbg)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    update.write_to_draft(&mut draft);
+    Ok(draft.finish_with_number(metadata, next.root.number().into(), drbg))
 }
 
 /// Lets HSMs unseal nodes again after a seal-all. None if all slots are armed. Only an unsealed node can sign this, and
 /// after a seal-all only custodians can unseal the first node.
 pub fn arm_slots(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
-    let (newest, _) = newest_header(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
-    let mut all = slots(txn_ctx.view)?;
+    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
+    let mut all = read_slots(txn_ctx.view)?;
     let mut puts = Vec::new();
     for slot in &mut all {
-        if let Some(armed) = slot.armed(newest.header.seal_epoch) {
-            puts.push(Put { key: armed.key(), value: armed.to_bytes() });
+        if let Some(armed) = slot.rearm(newest.config.seal_epoch) {
+            puts.push(Put { key: armed.record_key(), value: armed.to_bytes() });
             *slot = armed;
         }
     }
     if puts.is_empty() {
         return Ok(None);
     }
-    let header = ClusterConfig { slots: slots_digest(&all), ..following(&newest) };
-    puts.push(Put { key: place(header.number), value: txn_ctx.keyring.sign_header(header).to_bytes() });
-    let before = place(newest.header.number);
-    let mut preconditions = vec![Precondition::Members(all_slots(), txn_ctx.view.members_version(&all_slots()))];
+    let config = ClusterConfig { slots: slots_digest(&all), ..next_config(&newest) };
+    puts.push(Put { key: config_record_key(config.number), value: txn_ctx.keyring.sign_config(config).to_bytes() });
+    let before = config_record_key(newest.config.number);
+    let mut preconditions =
+        vec![Precondition::Members(slots_collection(), txn_ctx.view.collection_version(&slots_collection()))];
     preconditions.push(Precondition::Exact(before, txn_ctx.view.version(&before)));
-    Ok(Some(unasked(txn_ctx, preconditions, puts, Vec::new(), drbg)))
+    Ok(Some(background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
 }
 
 /// True if a seal-all has disarmed HSM slots.
-pub fn has_unarmed_slots(view: &dyn View) -> Result<bool, InternalError> {
-    let Some((newest, _)) = newest_header(view)? else { return Ok(false) };
-    Ok(slots(view)?.iter().any(|slot| slot.armed(newest.header.seal_epoch).is_some()))
+pub fn has_unarmed_slots(view: &dyn RecordView) -> Result<bool, InternalError> {
+    let Some((newest, _)) = newest_config(view)? else { return Ok(false) };
+    Ok(read_slots(view)?.iter().any(|slot| slot.rearm(newest.config.seal_epoch).is_some()))
 }
 
 /// The slots with which an HSM may unseal a node now, without custodians; those of this node first.
-pub fn armed_slots(view: &dyn View, own: NodeId) -> Result<Vec<KeySlot>, InternalError> {
-    let now = newest_header(view)?.map(|(newest, _)| newest.header.seal_epoch);
-    let armed = |slot: &KeySlot, of| !slot.half && (Some(of) == now || mutation!(SealAllForgotten));
-    Ok(of_hsms(slots(view)?, own, armed))
+pub fn armed_slots(view: &dyn RecordView, own: NodeId) -> Result<Vec<KeySlot>, InternalError> {
+    let now = newest_config(view)?.map(|(newest, _)| newest.config.seal_epoch);
+    let armed =
+        |slot: &KeySlot, seal_epoch| !slot.holds_half && (Some(seal_epoch) == now || mutation!(SealAllForgotten));
+    Ok(filter_hsm_slots(read_slots(view)?, own, armed))
 }
 
 /// The HSM slots that unsealing needs beside the custodians' shares; those of this node first. Empty if shares are
 /// enough.
-pub fn slots_beside_custodians(slots: Vec<KeySlot>, own: NodeId) -> Vec<KeySlot> {
-    of_hsms(slots, own, |slot, _| slot.half)
+pub fn hsm_half_slots(slots: Vec<KeySlot>, own: NodeId) -> Vec<KeySlot> {
+    filter_hsm_slots(slots, own, |slot, _| slot.holds_half)
 }
 
 /// The HSM slots for which `wanted` is true, given the slot and the seal epoch in which it is armed.
-fn of_hsms(mut slots: Vec<KeySlot>, own: NodeId, wanted: impl Fn(&KeySlot, u64) -> bool) -> Vec<KeySlot> {
+fn filter_hsm_slots(mut slots: Vec<KeySlot>, own: NodeId, wanted: impl Fn(&KeySlot, u64) -> bool) -> Vec<KeySlot> {
     slots.retain(|slot| match slot.kind {
         SlotKind::Hsm { seal_epoch, .. } => wanted(slot, seal_epoch),
         SlotKind::Custodians { .. } | SlotKind::Static => false,

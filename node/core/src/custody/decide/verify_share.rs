@@ -1,25 +1,25 @@
 //! Custodians verify their shares. The cluster keeps the time of each custodian's last verification.
 
-use super::reshare::custodians;
+use super::reshare::read_custodians;
 use crate::codec::Canonical;
-use crate::custody::ceremony::ShareWhy;
+use crate::custody::ceremony::ShareRefusalReason;
 use crate::custody::consent::{self, Consent};
-use crate::custody::share_verification::{self, REHEARSAL_MS, ShareVerification};
+use crate::custody::share_verification::{self, PROOF_TIME_SKEW_MS_MAX, ShareVerification};
 use crate::custody::transcript::{TRANSCRIPTS_MAX, Transcript};
-use crate::decide::draft::{Draft, unasked};
+use crate::decide::draft::{TxnDraft, background_txn};
 use crate::decide::roles::has_role;
 use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
 use crate::error::{Error, InvalidRequest};
-use crate::member_list::{Custodians, Holder};
+use crate::member_list::{Custodians, ShareHolder};
 use crate::policy::{Permit, ProveShare, RoleKind};
-use crate::record::{Collection, RecordKey, Table, TenantTag, View};
-use crate::sealed_records::read_open;
+use crate::record::{Collection, RecordKey, RecordView, Table, TenantTag};
+use crate::sealed_records::read_clear;
 use crate::time::UnixMs;
 use crate::txn::{Precondition, Put, Txn};
 use std::collections::BTreeSet;
 
-const OPENINGS: Collection = Collection { table: Table::Transcript, tenant: TenantTag([0; 16]) };
+const TRANSCRIPT_RECORDS: Collection = Collection { table: Table::Transcript, tenant: TenantTag([0; 16]) };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProveShareRequest {
@@ -31,7 +31,7 @@ pub struct ProveShareRequest {
 
 /// The holders of the shares, and when each share was last verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shares {
+pub struct ShareStatus {
     pub custodians: Custodians,
     pub proven: ShareVerification,
     /// Shares whose holders have lost the custodian role, so that they cannot offer them.
@@ -48,51 +48,55 @@ pub fn prove_share(
     req: &ProveShareRequest,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Result<Decision<Shares>, Error> {
-    let Shares { custodians, proven, barred } = shares(txn_ctx.view)?;
+) -> Result<Decision<ShareStatus>, Error> {
+    let ShareStatus { custodians, proven, barred } = read_share_status(txn_ctx.view)?;
     let (bearer, index) = (permit.caller().identity(), req.proof.index);
-    if crate::decide::date(txn_ctx.now, txn_ctx.clock).0.abs_diff(req.time.0) > REHEARSAL_MS {
-        return Err(consent::refusal(&custodians.holders, index, bearer, ShareWhy::Expired).into());
+    if crate::decide::clamp_display_time(txn_ctx.now, txn_ctx.clock).0.abs_diff(req.time.0) > PROOF_TIME_SKEW_MS_MAX {
+        return Err(consent::build_refusal(&custodians.holders, index, bearer, ShareRefusalReason::Expired).into());
     }
-    let matter = share_verification::matter(&txn_ctx.lineage, &custodians, req.time);
-    consent::add(&matter, &custodians, &mut Vec::new(), bearer, req.proof.clone())?;
-    let proven = proven.with([index], txn_ctx.date());
-    let mut draft = Draft::by(txn_ctx, &permit);
-    draft.rely(&RecordKey::only(Table::Custodians));
-    draft.put_open(RecordKey::only(Table::Proven), &proven);
-    Ok(draft.finish(metadata, &[], Shares { custodians, proven, barred }, drbg))
+    let subject = share_verification::digest_to_sign(&txn_ctx.lineage, &custodians, req.time);
+    consent::verify_and_add(&subject, &custodians, &mut Vec::new(), bearer, req.proof.clone())?;
+    let proven = proven.with_proven([index], txn_ctx.display_time());
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.require_unchanged(&RecordKey::singleton(Table::Custodians));
+    draft.put_clear(RecordKey::singleton(Table::Proven), &proven);
+    Ok(draft.finish(metadata, &[], ShareStatus { custodians, proven, barred }, drbg))
 }
 
 /// Stores the transcript of an unseal ceremony, and marks the shares used in it as verified. Deletes the oldest
 /// transcript if there are more than [`TRANSCRIPTS_MAX`]. None if it is stored already.
-pub fn note_opening(txn_ctx: &TxnContext<'_>, opening: &Transcript, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
-    let place = opening.record();
-    if txn_ctx.view.record(&place).is_some() {
+pub fn store_transcript(
+    txn_ctx: &TxnContext<'_>,
+    transcript: &Transcript,
+    drbg: &mut Drbg,
+) -> Result<Option<Txn>, Error> {
+    let record_key = transcript.record_key();
+    if txn_ctx.view.record(&record_key).is_some() {
         return Ok(None);
     }
-    let mut puts = vec![Put { key: place, value: opening.to_bytes() }];
+    let mut puts = vec![Put { key: record_key, value: transcript.to_bytes() }];
     // Oldest first by record version, not by their hosts' clocks. Transcripts that cannot be read go first: nothing
     // else would delete them.
-    let mut kept = txn_ctx.view.members(&OPENINGS, None, usize::MAX);
+    let mut kept = txn_ctx.view.scan_collection(&TRANSCRIPT_RECORDS, None, usize::MAX);
     kept.sort_unstable_by_key(|(_, record)| (Transcript::from_bytes(&record.value).is_ok(), record.version));
-    let gone = kept.iter().take((kept.len() + 1).saturating_sub(TRANSCRIPTS_MAX)).map(|(place, _)| *place);
-    let Shares { custodians, proven, .. } = shares(txn_ctx.view)?;
-    let holders = RecordKey::only(Table::Custodians);
+    let evicted = kept.iter().take((kept.len() + 1).saturating_sub(TRANSCRIPTS_MAX)).map(|(record_key, _)| *record_key);
+    let ShareStatus { custodians, proven, .. } = read_share_status(txn_ctx.view)?;
+    let holders = RecordKey::singleton(Table::Custodians);
     let preconditions = vec![
         Precondition::Exact(holders, txn_ctx.view.version(&holders)),
-        Precondition::Members(OPENINGS, txn_ctx.view.members_version(&OPENINGS)),
+        Precondition::Members(TRANSCRIPT_RECORDS, txn_ctx.view.collection_version(&TRANSCRIPT_RECORDS)),
     ];
     // Shares that were replaced since are not marked.
-    if custodians == opening.custodians {
-        let proven = proven.with(opening.shares.iter().map(|one| one.index), txn_ctx.date());
-        puts.push(Put { key: RecordKey::only(Table::Proven), value: proven.to_bytes() });
+    if custodians == transcript.custodians {
+        let proven = proven.with_proven(transcript.shares.iter().map(|one| one.index), txn_ctx.display_time());
+        puts.push(Put { key: RecordKey::singleton(Table::Proven), value: proven.to_bytes() });
     }
-    Ok(Some(unasked(txn_ctx, preconditions, puts, gone.collect(), drbg)))
+    Ok(Some(background_txn(txn_ctx, preconditions, puts, evicted.collect(), drbg)))
 }
 
 /// The stored transcripts, oldest first. Skips those that cannot be read.
-pub fn transcripts(view: &dyn View) -> Vec<Transcript> {
-    let mut kept = view.members(&OPENINGS, None, usize::MAX);
+pub fn read_transcripts(view: &dyn RecordView) -> Vec<Transcript> {
+    let mut kept = view.scan_collection(&TRANSCRIPT_RECORDS, None, usize::MAX);
     kept.sort_unstable_by_key(|(_, record)| record.version);
     kept.iter().filter_map(|(_, record)| Transcript::from_bytes(&record.value).ok()).collect()
 }
@@ -101,19 +105,20 @@ pub fn transcripts(view: &dyn View) -> Vec<Transcript> {
 ///
 /// # Errors
 /// `BadRequest` without custodians.
-pub fn shares(view: &dyn View) -> Result<Shares, Error> {
-    let custodians = custodians(view)?;
-    let never = ShareVerification { epoch: custodians.epoch, unproven: false, shares: Vec::new() };
-    let noted = read_open::<ShareVerification>(view, &RecordKey::only(Table::Proven))?.map(|(proven, _)| proven);
+pub fn read_share_status(view: &dyn RecordView) -> Result<ShareStatus, Error> {
+    let custodians = read_custodians(view)?;
+    let none_verified =
+        ShareVerification { epoch: custodians.epoch, allow_unverified_shares: false, shares: Vec::new() };
+    let stored = read_clear::<ShareVerification>(view, &RecordKey::singleton(Table::Proven))?.map(|(proven, _)| proven);
     // Verifications of older shares do not count.
-    let proven = noted.filter(|proven| proven.epoch == custodians.epoch).unwrap_or(never);
+    let proven = stored.filter(|proven| proven.epoch == custodians.epoch).unwrap_or(none_verified);
     let mut barred = BTreeSet::new();
-    for Holder { index, keys, .. } in &custodians.holders {
+    for ShareHolder { index, keys, .. } in &custodians.holders {
         if !has_role(view, &keys.identity, RoleKind::Custodian)? {
             barred.insert(*index);
         }
     }
-    Ok(Shares { custodians, proven, barred })
+    Ok(ShareStatus { custodians, proven, barred })
 }
 
 /// Refuses until every custodian has verified their share, unless the cluster was initialized with
@@ -123,13 +128,17 @@ pub fn shares(view: &dyn View) -> Result<Shares, Error> {
 ///
 /// # Errors
 /// `SharesUnproven`.
-pub fn check_shares_verified(view: &dyn View) -> Result<(), Error> {
-    if view.record(&RecordKey::only(Table::Custodians)).is_none() {
+pub fn check_shares_verified(view: &dyn RecordView) -> Result<(), Error> {
+    if view.record(&RecordKey::singleton(Table::Custodians)).is_none() {
         return Ok(());
     }
-    let Shares { custodians, proven, .. } = shares(view)?;
+    let ShareStatus { custodians, proven, .. } = read_share_status(view)?;
     let missing = custodians.holders.len().saturating_sub(proven.shares.len());
-    if missing == 0 || proven.unproven { Ok(()) } else { Err(InvalidRequest::SharesUnproven(missing).into()) }
+    if missing == 0 || proven.allow_unverified_shares {
+        Ok(())
+    } else {
+        Err(InvalidRequest::SharesUnproven(missing).into())
+    }
 }
 
 #[cfg(test)]

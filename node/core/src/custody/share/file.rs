@@ -2,7 +2,7 @@
 //! encrypted to the custodian with age; this crate does not decrypt it.
 
 use super::{Share, ShareContext, ShareError};
-use crate::crypto::equal;
+use crate::crypto::constant_time_eq;
 use crate::name::{BadName, Digest, Identity, Lineage, Segment};
 use std::{fmt, str::FromStr};
 
@@ -11,7 +11,7 @@ pub const SHARE_FILE_BYTES_MAX: usize = 16_384;
 const TITLE: &str = "claviger share, format 1";
 const ARMOR_BEGIN: &str = "-----BEGIN AGE ENCRYPTED FILE-----\n";
 const ARMOR_END: &str = "-----END AGE ENCRYPTED FILE-----\n";
-const BAD: BadName = BadName("a claviger share file of format 1, unchanged");
+const BAD_FILE: BadName = BadName("a claviger share file of format 1, unchanged");
 
 /// A share file. Its text form is exact: these lines, in this order, each ended by one line feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,12 +33,16 @@ pub struct ShareFile {
 
 impl ShareFile {
     /// Reads the decrypted share, and checks that it is the one that the clear part describes.
-    pub fn accept(&self, payload: &[u8]) -> Result<Share, ShareError> {
+    pub fn parse_and_verify_share(&self, payload: &[u8]) -> Result<Share, ShareError> {
         let share = Share::from_payload(payload).map_err(|_| ShareError::Forged(self.index))?;
         if *share.context() != self.context || share.index() != self.index {
             return Err(ShareError::Foreign(self.index));
         }
-        if equal(&share.digest().0, &self.checksum.0) { Ok(share) } else { Err(ShareError::Forged(self.index)) }
+        if constant_time_eq(&share.digest().0, &self.checksum.0) {
+            Ok(share)
+        } else {
+            Err(ShareError::Forged(self.index))
+        }
     }
 }
 
@@ -56,57 +60,58 @@ impl FromStr for ShareFile {
     type Err = BadName;
     fn from_str(text: &str) -> Result<Self, BadName> {
         if text.len() > SHARE_FILE_BYTES_MAX {
-            return Err(BAD);
+            return Err(BAD_FILE);
         }
-        let mut lines = Lines(text);
-        lines.exact(TITLE)?;
-        let cluster = lines.field("cluster")?;
-        let region: Segment = lines.field("region")?;
-        let lineage: Lineage = lines.field("lineage")?;
-        let (epoch, slot) = (lines.number("epoch")?, lines.number("slot")?);
-        let (threshold, count, index) = (lines.number("threshold")?, lines.number("shares")?, lines.number("index")?);
-        let (holder, checksum) = (lines.field("holder")?, lines.field("checksum")?);
-        lines.exact("")?;
-        let context = ShareContext::new(lineage, region, epoch, threshold, count).map_err(|_| BAD)?;
-        let good = armored(lines.0) && (1..=count).contains(&index);
+        let mut lines = ShareFileLines(text);
+        lines.expect_line(TITLE)?;
+        let cluster = lines.parse_field("cluster")?;
+        let region: Segment = lines.parse_field("region")?;
+        let lineage: Lineage = lines.parse_field("lineage")?;
+        let (epoch, slot) = (lines.parse_number("epoch")?, lines.parse_number("slot")?);
+        let (threshold, count, index) =
+            (lines.parse_number("threshold")?, lines.parse_number("shares")?, lines.parse_number("index")?);
+        let (holder, checksum) = (lines.parse_field("holder")?, lines.parse_field("checksum")?);
+        lines.expect_line("")?;
+        let context = ShareContext::new(lineage, region, epoch, threshold, count).map_err(|_| BAD_FILE)?;
+        let good = is_armored(lines.0) && (1..=count).contains(&index);
         let file = ShareFile { cluster, context, slot, index, holder, checksum, armor: lines.0.to_owned() };
-        if good { Ok(file) } else { Err(BAD) }
+        if good { Ok(file) } else { Err(BAD_FILE) }
     }
 }
 
 /// True if the text is one armored file and nothing else. Only age checks the content.
-fn armored(text: &str) -> bool {
+fn is_armored(text: &str) -> bool {
     let body = text.strip_prefix(ARMOR_BEGIN).and_then(|t| t.strip_suffix(ARMOR_END));
     let base64 = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'/' | b'=' | b'\n');
     body.is_some_and(|b| b.ends_with('\n') && b.bytes().all(base64))
 }
 
 /// The remaining lines.
-struct Lines<'a>(&'a str);
+struct ShareFileLines<'a>(&'a str);
 
-impl<'a> Lines<'a> {
-    fn next(&mut self) -> Result<&'a str, BadName> {
-        let (line, rest) = self.0.split_once('\n').ok_or(BAD)?;
+impl<'a> ShareFileLines<'a> {
+    fn next_line(&mut self) -> Result<&'a str, BadName> {
+        let (line, rest) = self.0.split_once('\n').ok_or(BAD_FILE)?;
         self.0 = rest;
         Ok(line)
     }
 
-    fn exact(&mut self, line: &str) -> Result<(), BadName> {
-        if self.next()? == line { Ok(()) } else { Err(BAD) }
+    fn expect_line(&mut self, line: &str) -> Result<(), BadName> {
+        if self.next_line()? == line { Ok(()) } else { Err(BAD_FILE) }
     }
 
-    fn value(&mut self, name: &str) -> Result<&'a str, BadName> {
-        self.next()?.strip_prefix(name).and_then(|l| l.strip_prefix(": ")).ok_or(BAD)
+    fn read_value(&mut self, name: &str) -> Result<&'a str, BadName> {
+        self.next_line()?.strip_prefix(name).and_then(|l| l.strip_prefix(": ")).ok_or(BAD_FILE)
     }
 
-    fn field<T: FromStr<Err = BadName>>(&mut self, name: &str) -> Result<T, BadName> {
-        self.value(name)?.parse().map_err(|_| BAD)
+    fn parse_field<T: FromStr<Err = BadName>>(&mut self, name: &str) -> Result<T, BadName> {
+        self.read_value(name)?.parse().map_err(|_| BAD_FILE)
     }
 
     /// A decimal number in canonical form: no sign, no leading zero.
-    fn number<T: FromStr + fmt::Display>(&mut self, name: &str) -> Result<T, BadName> {
-        let text = self.value(name)?;
-        let number: T = text.parse().map_err(|_| BAD)?;
-        if number.to_string() == text { Ok(number) } else { Err(BAD) }
+    fn parse_number<T: FromStr + fmt::Display>(&mut self, name: &str) -> Result<T, BadName> {
+        let text = self.read_value(name)?;
+        let number: T = text.parse().map_err(|_| BAD_FILE)?;
+        if number.to_string() == text { Ok(number) } else { Err(BAD_FILE) }
     }
 }

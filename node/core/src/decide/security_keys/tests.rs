@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::codec::Canonical;
-use crate::decide::test_cluster::{ADMIN, TestCluster, USER, request, who};
-use crate::decide::{Role, Verdict, approved, delete_role, nothing, set_role};
+use crate::decide::test_cluster::{ADMIN, TestCluster, USER, parse_identity, request_metadata};
+use crate::decide::{ApprovalVerdict, CallerRoles, check_approvals, delete_role, empty_decision, set_role};
 use crate::name::{Digest, Lineage};
 use crate::policy::{Cluster, GetSealStatus, RoleSet};
 use crate::security_key::Confirmation;
-use crate::security_key::ssh::tests::{TOUCH_AND_PIN, public, sign};
+use crate::security_key::ssh::tests::{TOUCH_AND_PIN, sign, test_public_key};
 use crate::time::UnixMs;
 use crate::txn::Precondition;
 
@@ -17,56 +17,66 @@ const NOW: UnixMs = UnixMs(1_000_000_000);
 /// Applies a decision without any confirmation.
 macro_rules! apply {
     ($cluster:expr, $decide:ident, $request:expr) => {{
-        let (mut luck, permit) = ($cluster.luck(), $cluster.permit(Cluster));
+        let (mut luck, permit) = ($cluster.fork_drbg(), $cluster.admin_permit(Cluster));
         let decided = $decide(&$cluster.txn_ctx(), permit, $request, TxnMetadata::default(), &mut luck);
         decided.map(|decided| _ = $cluster.apply(&decided.txn).unwrap())
     }};
 }
 
 /// The administrators `ADMIN` and `SECOND` have the keys of the seeds 1 and 2.
-fn with_keys() -> TestCluster {
-    let mut cluster = TestCluster::founded();
+fn cluster_with_security_keys() -> TestCluster {
+    let mut cluster = TestCluster::new();
     cluster.now = NOW;
-    cluster.put_open(FeatureLevel::key(), FeatureLevel::SECURITY_KEYS.to_bytes());
-    let second = Role { identity: who(SECOND), kinds: RoleSet::of(&[RoleKind::Administrator]), grants: Vec::new() };
+    cluster.put_clear(FeatureLevel::record_key(), FeatureLevel::SECURITY_KEYS.to_bytes());
+    let second = CallerRoles {
+        identity: parse_identity(SECOND),
+        kinds: RoleSet::from_kinds(&[RoleKind::Administrator]),
+        grants: Vec::new(),
+    };
     apply!(cluster, set_role, second).unwrap();
-    apply!(cluster, add_security_key, (&who(ADMIN), &public(1))).unwrap();
-    apply!(cluster, add_security_key, (&who(SECOND), &public(2))).unwrap();
+    apply!(cluster, add_security_key, (&parse_identity(ADMIN), &test_public_key(1))).unwrap();
+    apply!(cluster, add_security_key, (&parse_identity(SECOND), &test_public_key(2))).unwrap();
     cluster
 }
 
-fn strict() -> TestCluster {
-    let mut cluster = with_keys();
+fn cluster_requiring_security_keys() -> TestCluster {
+    let mut cluster = cluster_with_security_keys();
     apply!(cluster, set_security_key_policy, true).unwrap();
     cluster
 }
 
 /// Returns the preconditions if the call may proceed, and the error if it needs approval or is refused.
-fn call(
+fn check_call(
     cluster: &mut TestCluster,
     (by, operation): (&str, Operation),
     confirmation: Option<&Confirmation>,
 ) -> Result<Vec<Precondition>, Error> {
-    let (mut luck, metadata) = (cluster.luck(), request(1, "body"));
-    let decided = nothing(&cluster.txn_ctx(), &cluster.permit::<GetSealStatus>(Cluster), &mut luck);
-    let requested = Requested { by: &who(by), operation, asked: metadata.request.as_ref(), confirmation };
-    match approved(&cluster.txn_ctx(), &requested, decided, &mut luck)? {
-        Verdict::Go(decision) => Ok(decision.txn.preconditions),
-        Verdict::NeedsApproval(_, why) => Err(why.into()),
+    let (mut drbg, metadata) = (cluster.fork_drbg(), request_metadata(1, "body"));
+    let decided = empty_decision(&cluster.txn_ctx(), &cluster.admin_permit::<GetSealStatus>(Cluster), &mut drbg);
+    let change = ChangeRequest {
+        requester: &parse_identity(by),
+        operation,
+        idempotency_key: metadata.request.as_ref(),
+        confirmation,
+    };
+    match check_approvals(&cluster.txn_ctx(), &change, decided, &mut drbg)? {
+        ApprovalVerdict::Proceed(decision) => Ok(decision.txn.preconditions),
+        ApprovalVerdict::NeedsApproval(_, error) => Err(error.into()),
     }
 }
 
 #[test]
-fn dangerous_calls_of_administrators_need_a_key_and_no_others() {
+fn only_dangerous_administrator_calls_need_security_key() {
     let unconfirmed = |cluster: &mut TestCluster, by| {
-        let asks =
-            |operation: &&Operation| call(cluster, (by, **operation), None) == Err(InvalidRequest::Unconfirmed.into());
-        Operation::ALL.iter().filter(asks).map(|operation| operation.word()).collect::<Vec<_>>().join(" ")
+        let asks = |operation: &&Operation| {
+            check_call(cluster, (by, **operation), None) == Err(InvalidRequest::Unconfirmed.into())
+        };
+        Operation::ALL.iter().filter(asks).map(|operation| operation.as_str()).collect::<Vec<_>>().join(" ")
     };
-    assert_eq!(unconfirmed(&mut with_keys(), ADMIN), "SetSecurityKeyPolicy");
-    assert_eq!(unconfirmed(&mut strict(), USER), "");
+    assert_eq!(unconfirmed(&mut cluster_with_security_keys(), ADMIN), "SetSecurityKeyPolicy");
+    assert_eq!(unconfirmed(&mut cluster_requiring_security_keys(), USER), "");
     assert_eq!(
-        unconfirmed(&mut strict(), ADMIN),
+        unconfirmed(&mut cluster_requiring_security_keys(), ADMIN),
         "UpdateKey EnableKey SetRole DeleteRole AllowCertificate CreateJoinTicket SetMemberRole RetireMember RotateRoot AddSlot \
          RemoveSlot SetApprovalPolicy RequireSlots RotateBarrier EnableKeyVersion DestroyKeyVersion ImportKey ExportKeyVersion UpdateTenant \
          AddSecurityKey RemoveSecurityKey RestoreObject"
@@ -74,9 +84,9 @@ fn dangerous_calls_of_administrators_need_a_key_and_no_others() {
 }
 
 #[test]
-fn custodians_stand_in_for_a_lost_key() {
+fn custodian_approval_replaces_lost_security_key() {
     for operation in [Operation::ReplaceSecurityKeys, Operation::SetSecurityKeyPolicy] {
-        let answer = call(&mut strict(), (ADMIN, operation), None);
+        let answer = check_call(&mut cluster_requiring_security_keys(), (ADMIN, operation), None);
         assert!(matches!(answer, Err(Error::InvalidRequest(InvalidRequest::Unapproved(3, _)))), "{operation:?}");
     }
 }
@@ -84,21 +94,21 @@ fn custodians_stand_in_for_a_lost_key() {
 #[test]
 fn refuses_a_signature_for_another_call_cluster_time_or_person() {
     use ConfirmationRefused::*;
-    let mut cluster = strict();
+    let mut cluster = cluster_requiring_security_keys();
     let (lineage, generation, enable) =
-        (cluster.lineage, generation(&cluster.txn_ctx()).unwrap(), Operation::EnableKey);
+        (cluster.lineage, current_generation(&cluster.txn_ctx()).unwrap(), Operation::EnableKey);
     let sent = Confirmation { request: Digest([1; 32]), time: NOW, signature: Vec::new() };
-    let statement = |of: &Confirmation| of.statement(&lineage, generation, &who(ADMIN), enable);
+    let statement = |of: &Confirmation| of.statement(&lineage, generation, &parse_identity(ADMIN), enable);
     let signed = |seed, flags, text: &str| Confirmation { signature: sign(seed, flags, text), ..sent.clone() };
     let own = |text: String| signed(1, TOUCH_AND_PIN, &text);
     let at =
         |ms| Confirmation { time: UnixMs(ms), ..own(statement(&Confirmation { time: UnixMs(ms), ..sent.clone() })) };
     let refused = [
-        (OtherCall, own(sent.statement(&lineage, generation, &who(ADMIN), Operation::DisableKey))),
+        (OtherCall, own(sent.statement(&lineage, generation, &parse_identity(ADMIN), Operation::DisableKey))),
         (OtherCall, own(statement(&Confirmation { request: Digest([2; 32]), ..sent.clone() }))),
-        (OtherCall, own(sent.statement(&Lineage([0; 32]), generation, &who(ADMIN), enable))),
-        (OtherCall, own(sent.statement(&lineage, generation + 1, &who(ADMIN), enable))),
-        (OtherCall, own(sent.statement(&lineage, generation, &who(SECOND), enable))),
+        (OtherCall, own(sent.statement(&Lineage([0; 32]), generation, &parse_identity(ADMIN), enable))),
+        (OtherCall, own(sent.statement(&lineage, generation + 1, &parse_identity(ADMIN), enable))),
+        (OtherCall, own(sent.statement(&lineage, generation, &parse_identity(SECOND), enable))),
         (OtherCall, Confirmation { time: NOW, ..at(NOW.0 - 1) }),
         (OtherTime, at(NOW.0 - CONFIRMATION_MS_MAX - 1)),
         (OtherTime, at(NOW.0 + CONFIRMATION_MS_MAX + 1)),
@@ -107,53 +117,71 @@ fn refuses_a_signature_for_another_call_cluster_time_or_person() {
         (NoPin, signed(1, 0x01, &statement(&sent))),
         (Unreadable, sent.clone()),
     ];
-    for (n, (why, confirmation)) in refused.iter().enumerate() {
-        assert_eq!(call(&mut cluster, (ADMIN, enable), Some(confirmation)), Err((*why).into()), "case {n}");
+    for (n, (reason, confirmation)) in refused.iter().enumerate() {
+        assert_eq!(check_call(&mut cluster, (ADMIN, enable), Some(confirmation)), Err((*reason).into()), "case {n}");
     }
-    let relied_on = call(&mut cluster, (ADMIN, enable), Some(&at(NOW.0 - CONFIRMATION_MS_MAX))).unwrap();
-    assert!(
-        relied_on.contains(&Precondition::Exact(SecurityKeys::key(), cluster.records.version(&SecurityKeys::key())))
-    );
+    let relied_on = check_call(&mut cluster, (ADMIN, enable), Some(&at(NOW.0 - CONFIRMATION_MS_MAX))).unwrap();
+    assert!(relied_on.contains(&Precondition::Exact(
+        SecurityKeys::record_key(),
+        cluster.records.version(&SecurityKeys::record_key())
+    )));
 
-    let asked = request(1, "body").request;
-    let requested =
-        Requested { by: &who(ADMIN), operation: enable, asked: asked.as_ref(), confirmation: Some(&at(NOW.0)) };
+    let idempotency_key = request_metadata(1, "body").request;
+    let change = ChangeRequest {
+        requester: &parse_identity(ADMIN),
+        operation: enable,
+        idempotency_key: idempotency_key.as_ref(),
+        confirmation: Some(&at(NOW.0)),
+    };
     let ahead = |hours: u64| {
-        check_confirmation(&TxnContext { now: NOW.plus_ms(hours * 3_600_000), ..cluster.txn_ctx() }, &requested)
+        check_confirmation(&TxnContext { now: NOW.plus_ms(hours * 3_600_000), ..cluster.txn_ctx() }, &change)
     };
     assert_eq!(ahead(48), Ok(()), "cluster time that ran ahead of the clocks");
 
-    let requested = Requested { by: &who(ADMIN), operation: enable, asked: None, confirmation: Some(&at(NOW.0)) };
-    let without_id = check_confirmation(&cluster.txn_ctx(), &requested);
+    let change = ChangeRequest {
+        requester: &parse_identity(ADMIN),
+        operation: enable,
+        idempotency_key: None,
+        confirmation: Some(&at(NOW.0)),
+    };
+    let without_id = check_confirmation(&cluster.txn_ctx(), &change);
     assert!(matches!(without_id, Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))), "it could be replayed");
 }
 
 #[test]
-fn older_members_see_nothing_of_the_table() {
-    let mut cluster = TestCluster::founded();
-    assert_eq!(apply!(cluster, add_security_key, (&who(ADMIN), &public(1))), Err(InvalidRequest::NeedsUpgrade.into()));
+fn security_key_table_is_unused_below_its_feature_level() {
+    let mut cluster = TestCluster::new();
+    assert_eq!(
+        apply!(cluster, add_security_key, (&parse_identity(ADMIN), &test_public_key(1))),
+        Err(InvalidRequest::NeedsUpgrade.into())
+    );
     assert_eq!(apply!(cluster, set_security_key_policy, true), Err(InvalidRequest::NeedsUpgrade.into()));
-    let relied_on = call(&mut cluster, (ADMIN, Operation::SetRole), None).unwrap();
-    assert!(!relied_on.contains(&Precondition::Exact(SecurityKeys::key(), 0)));
+    let relied_on = check_call(&mut cluster, (ADMIN, Operation::SetRole), None).unwrap();
+    assert!(!relied_on.contains(&Precondition::Exact(SecurityKeys::record_key(), 0)));
 }
 
 #[test]
-fn a_key_belongs_to_one_administrator_and_goes_with_the_role() {
-    let mut cluster = strict();
-    let is_unmet = |answer| matches!(answer, Err(Error::InvalidRequest(InvalidRequest::Unmet(_))));
-    assert!(is_unmet(apply!(cluster, add_security_key, (&who(USER), &public(3)))));
-    assert!(is_unmet(apply!(cluster, add_security_key, (&who(SECOND), &public(1)))));
+fn security_key_has_one_administrator_and_is_removed_with_role() {
+    let mut cluster = cluster_requiring_security_keys();
+    let is_unmet = |answer| matches!(answer, Err(Error::InvalidRequest(InvalidRequest::FailedPrecondition(_))));
+    assert!(is_unmet(apply!(cluster, add_security_key, (&parse_identity(USER), &test_public_key(3)))));
+    assert!(is_unmet(apply!(cluster, add_security_key, (&parse_identity(SECOND), &test_public_key(1)))));
     assert!(
-        is_unmet(apply!(cluster, remove_security_key, (&who(ADMIN), &public(1).fingerprint()))),
+        is_unmet(apply!(cluster, remove_security_key, (&parse_identity(ADMIN), &test_public_key(1).fingerprint()))),
         "the last own one"
     );
     for seed in 11..18 {
-        apply!(cluster, add_security_key, (&who(ADMIN), &public(seed))).unwrap();
+        apply!(cluster, add_security_key, (&parse_identity(ADMIN), &test_public_key(seed))).unwrap();
     }
-    let ninth = apply!(cluster, add_security_key, (&who(ADMIN), &public(18)));
+    let ninth = apply!(cluster, add_security_key, (&parse_identity(ADMIN), &test_public_key(18)));
     assert!(matches!(ninth, Err(Error::InvalidRequest(InvalidRequest::TooMany(_)))));
-    apply!(cluster, replace_security_keys, (&who(ADMIN), &public(18))).unwrap();
-    apply!(cluster, delete_role, &who(SECOND)).unwrap();
-    let only = SecurityKey { holder: who(ADMIN), public: public(18), added_by: who(ADMIN), added: NOW };
-    assert_eq!(security_keys(&cluster.records).unwrap(), SecurityKeys { required: Some(NOW), keys: vec![only] });
+    apply!(cluster, replace_security_keys, (&parse_identity(ADMIN), &test_public_key(18))).unwrap();
+    apply!(cluster, delete_role, &parse_identity(SECOND)).unwrap();
+    let only = SecurityKey {
+        holder: parse_identity(ADMIN),
+        public: test_public_key(18),
+        added_by: parse_identity(ADMIN),
+        added: NOW,
+    };
+    assert_eq!(read_security_keys(&cluster.records).unwrap(), SecurityKeys { required: Some(NOW), keys: vec![only] });
 }

@@ -1,39 +1,55 @@
 //! Tests against the output of `ssh-keygen`, and a signer for other tests.
 
 use super::*;
-use crate::decide::test_cluster::seeded;
-use crate::security_key::samples::{MESSAGE, signed};
+use crate::decide::test_cluster::signing_key_from_seed;
+use crate::security_key::samples::{MESSAGE, keys_and_signatures};
 
 pub const TOUCH_AND_PIN: u8 = USER_PRESENT | USER_VERIFIED;
 
-pub fn public(seed: u8) -> SshPublicKey {
-    SshPublicKey { point: Point::Ed25519(seeded(seed).public()), application: b"ssh:".to_vec() }
+pub fn test_public_key(seed: u8) -> SshPublicKey {
+    SshPublicKey { point: Point::Ed25519(signing_key_from_seed(seed).public_key()), application: b"ssh:".to_vec() }
 }
 
 /// A signature by the key of this seed.
 pub fn sign(seed: u8, flags: u8, message: &str) -> Vec<u8> {
     let (mut wrapped, mut inner, mut whole) = (Writer::default(), Writer::default(), Writer::default());
-    wrapped.raw(MAGIC).lp(NAMESPACE).lp(b"").lp(b"sha256").lp(&sha256(&[message.as_bytes()]).0);
+    wrapped
+        .raw(MAGIC)
+        .len_prefixed(NAMESPACE)
+        .len_prefixed(b"")
+        .len_prefixed(b"sha256")
+        .len_prefixed(&sha256(&[message.as_bytes()]).0);
     let data = [&sha256(&[b"ssh:"]).0[..], &[flags, 0, 0, 0, 0], &sha256(&[wrapped.as_slice()]).0].concat();
-    inner.lp(ED25519.as_bytes()).lp(&crypto::sign(&seeded(seed), &data).0).u8(flags).u32(0);
-    whole.raw(MAGIC).u32(1).lp(&public(seed).blob()).lp(NAMESPACE).lp(b"").lp(b"sha256").lp(inner.as_slice());
+    inner
+        .len_prefixed(ED25519.as_bytes())
+        .len_prefixed(&crypto::sign(&signing_key_from_seed(seed), &data).0)
+        .u8(flags)
+        .u32(0);
+    whole
+        .raw(MAGIC)
+        .u32(1)
+        .len_prefixed(&test_public_key(seed).to_blob())
+        .len_prefixed(NAMESPACE)
+        .len_prefixed(b"")
+        .len_prefixed(b"sha256")
+        .len_prefixed(inner.as_slice());
     whole.into_bytes()
 }
 
 #[test]
-fn reads_what_ssh_keygen_writes() {
+fn keys_and_signatures_from_ssh_keygen_parse_and_verify() {
     let fingerprints =
         ["SHA256:7zaKtHERuHe1UMqvD9ezE8kwO70eEQoTgMm/yv3ITdk", "SHA256:+u4/jE2WbpLt8wYAqhqoGbTAR5o+fGpN31HpvsF1xeY"];
-    for ((key, signature), fingerprint) in signed().into_iter().zip(fingerprints) {
+    for ((key, signature), fingerprint) in keys_and_signatures().into_iter().zip(fingerprints) {
         assert_eq!(key.fingerprint(), fingerprint);
         assert_eq!(format!("{key} ann at <home>\r\n").parse(), Ok(key.clone()));
-        assert_eq!(SshPublicKey::verify_any([&public(1), &key].into_iter(), MESSAGE, &signature), Ok(()));
+        assert_eq!(SshPublicKey::verify_any([&test_public_key(1), &key].into_iter(), MESSAGE, &signature), Ok(()));
     }
 }
 
 #[test]
 fn refuses_a_signature_with_any_changed_bit() {
-    for (key, signature) in signed() {
+    for (key, signature) in keys_and_signatures() {
         let verify = |message, signature: &[u8]| SshPublicKey::verify_any([&key].into_iter(), message, signature);
         for bit in 0..signature.len() * 8 {
             let mut changed = signature.clone();
@@ -48,15 +64,15 @@ fn refuses_a_signature_with_any_changed_bit() {
 #[test]
 fn short_ecdsa_numbers_are_padded() {
     let mut w = Writer::default();
-    w.lp(&[7; 31]).lp(&[&[0][..], &[0x80; 32]].concat());
-    assert_eq!(ecdsa_value(w.as_slice()).unwrap()[..], [&[0][..], &[7; 31], &[0x80; 32]].concat());
+    w.len_prefixed(&[7; 31]).len_prefixed(&[&[0][..], &[0x80; 32]].concat());
+    assert_eq!(parse_ecdsa_signature(w.as_slice()).unwrap()[..], [&[0][..], &[7; 31], &[0x80; 32]].concat());
 }
 
 #[test]
 fn refuses_ordinary_ssh_keys() {
     let mut ordinary = Writer::default();
-    ordinary.lp(b"ssh-ed25519").lp(&[9; 32]);
-    let (ordinary, ours) = (BASE64.encode(ordinary.as_slice()), BASE64.encode(&public(1).blob()));
+    ordinary.len_prefixed(b"ssh-ed25519").len_prefixed(&[9; 32]);
+    let (ordinary, ours) = (BASE64.encode(ordinary.as_slice()), BASE64.encode(&test_public_key(1).to_blob()));
     for line in [format!("ssh-ed25519 {ordinary}"), format!("{ED25519} {ordinary}"), format!("{P256} {ours}"), ours] {
         assert!(line.parse::<SshPublicKey>().is_err(), "{line}");
     }

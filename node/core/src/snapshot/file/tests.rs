@@ -1,63 +1,71 @@
 use super::*;
-use crate::decide::test_cluster::{TestCluster, seeded};
+use crate::decide::test_cluster::{TestCluster, signing_key_from_seed};
 use crate::name::NodeId;
-use crate::snapshot::{CHUNK_BYTES, Ids, LogPlace, Members, SnapshotChunk};
+use crate::snapshot::{CHUNK_BYTES, SnapshotChunk, SnapshotLogId, SnapshotMembership, SortedNodeIds};
 use crate::state::STATE_KEY;
 
 /// A snapshot file as a list of the pieces that were written.
-fn pieces(cluster: &TestCluster, signer: &SigningKey, spoil: impl FnOnce(&mut Vec<ImagePair>)) -> Vec<Vec<u8>> {
-    let mut hashes = Hashes::default();
+fn build_file_pieces(
+    cluster: &TestCluster,
+    signer: &SigningKey,
+    spoil: impl FnOnce(&mut Vec<SnapshotPair>),
+) -> Vec<Vec<u8>> {
+    let mut hashes = StateHashes::default();
     let mut pairs = Vec::new();
-    for (key, version, value) in cluster.records.standing() {
+    for (key, version, value) in cluster.records.live_records() {
         let digest = crypto::sha256(&[&value]);
-        hashes.add(Element::Record { key: &key, version, digest: &digest });
+        hashes.add(HashElement::Record { key: &key, version, digest: &digest });
         let value = [&version.to_be_bytes()[..], &value].concat();
-        pairs.push(ImagePair { table: ImageTable::Records, key: key.to_array().to_vec(), value });
+        pairs.push(SnapshotPair { table: SnapshotTable::Records, key: key.to_array().to_vec(), value });
     }
-    let sum = hashes.sum(cluster.records.place(cluster.now));
-    pairs.push(ImagePair { table: ImageTable::Machine, key: STATE_KEY.to_vec(), value: sum.to_bytes() });
+    let sum = hashes.summarize(cluster.records.applied_state(cluster.now));
+    pairs.push(SnapshotPair { table: SnapshotTable::Machine, key: STATE_KEY.to_vec(), value: sum.to_bytes() });
     spoil(&mut pairs);
-    let place = LogPlace { term: 1, leader: 1, index: 9 };
+    let place = SnapshotLogId { term: 1, leader: 1, index: 9 };
     let header = SnapshotHeader {
         lineage: cluster.lineage,
         generation: 1,
-        members: Members { place: Some(place), voters: vec![Ids(vec![1])], nodes: Ids(vec![1]) },
+        members: SnapshotMembership {
+            log_id: Some(place),
+            voters: vec![SortedNodeIds(vec![1])],
+            nodes: SortedNodeIds(vec![1]),
+        },
         last: place,
-        sequence: sum.place.sequence,
-        txn_count: sum.place.txn_count,
-        time: sum.place.time,
+        revision: sum.applied.revision,
+        txn_count: sum.applied.txn_count,
+        time: sum.applied.time,
         shared: sum.shared,
         local: sum.local,
     };
-    let mut progress = Progress::begin(header.image());
-    let mut pieces = vec![head_bytes(&header)];
+    let mut progress = SnapshotProgress::new(header.snapshot_id());
+    let mut pieces = vec![encode_header(&header)];
     for (number, two) in pairs.chunks(2).enumerate() {
         let chunk = SnapshotChunk { number: number as u64, pairs: two.to_vec() };
-        let (part, link) = progress.give(chunk).unwrap();
-        pieces.push(part_bytes(&part, &link));
+        let (part, digest) = progress.encode_chunk(chunk).unwrap();
+        pieces.push(encode_part(&part, &digest));
     }
-    let (end, link) = progress.close();
-    pieces.push(part_bytes(&end, &link));
-    pieces.push(seal_bytes(NodeId(1), signer, &link));
+    let (end, digest) = progress.encode_end();
+    pieces.push(encode_part(&end, &digest));
+    pieces.push(encode_signed_trailer(NodeId(1), signer, &digest));
     pieces
 }
 
-fn read(bytes: &[u8], step: usize) -> Result<Inspected, FileBroken> {
-    let mut reader = FileReader::default();
+fn read_in_steps(bytes: &[u8], step: usize) -> Result<VerifiedSnapshotFile, SnapshotFileError> {
+    let mut reader = SnapshotFileReader::default();
     bytes.chunks(step).try_for_each(|piece| reader.feed(piece).map(drop))?;
     reader.finish()
 }
 
-fn whole(cluster: &TestCluster) -> Vec<u8> {
-    pieces(cluster, &seeded(1), |_| ()).concat()
+fn valid_snapshot_file(cluster: &TestCluster) -> Vec<u8> {
+    build_file_pieces(cluster, &signing_key_from_seed(1), |_| ()).concat()
 }
 
 #[test]
-fn a_file_is_read_in_pieces_of_any_length_and_tells_what_it_holds() {
-    let cluster = TestCluster::founded();
-    let file = whole(&cluster);
+fn reader_accepts_pieces_of_any_length_and_reports_contents() {
+    let cluster = TestCluster::new();
+    let file = valid_snapshot_file(&cluster);
     for step in [1, 7, 4_096, CHUNK_BYTES] {
-        let inspected = read(&file, step).unwrap();
+        let inspected = read_in_steps(&file, step).unwrap();
         assert_eq!(inspected.header.lineage, cluster.lineage);
         assert_eq!(
             inspected.custodians.as_ref().map(|set| (set.epoch, set.threshold, set.holders.len())),
@@ -69,72 +77,87 @@ fn a_file_is_read_in_pieces_of_any_length_and_tells_what_it_holds() {
 }
 
 /// Offsets of the first and last bytes of a file, and some in between. Not all: the wrapping keys alone are 200 KiB.
-fn places(file: &[u8]) -> impl Iterator<Item = usize> {
+fn sample_offsets(file: &[u8]) -> impl Iterator<Item = usize> {
     let (length, edge) = (file.len(), 1_000);
     (0..length).filter(move |at| *at < edge || *at + edge > length || at % 997 == 0)
 }
 
 #[test]
-fn refuses_a_file_that_is_cut_anywhere_or_goes_on() {
-    let file = whole(&TestCluster::founded());
-    for length in places(&file) {
-        assert_eq!(read(&file[..length], file.len().max(1)).err(), Some(FileBroken::Torn), "cut at {length}");
+fn refuses_truncated_file_and_trailing_bytes() {
+    let file = valid_snapshot_file(&TestCluster::new());
+    for length in sample_offsets(&file) {
+        assert_eq!(
+            read_in_steps(&file[..length], file.len().max(1)).err(),
+            Some(SnapshotFileError::Torn),
+            "cut at {length}"
+        );
     }
-    assert_eq!(read(&[&file[..], &[0]].concat(), 512).err(), Some(FileBroken::Trailing));
+    assert_eq!(read_in_steps(&[&file[..], &[0]].concat(), 512).err(), Some(SnapshotFileError::Trailing));
 }
 
 #[test]
 fn refuses_a_file_of_which_any_bit_was_changed() {
-    let file = whole(&TestCluster::founded());
-    for at in places(&file) {
+    let file = valid_snapshot_file(&TestCluster::new());
+    for at in sample_offsets(&file) {
         let mut spoilt = file.clone();
         spoilt[at] ^= 1;
-        assert!(read(&spoilt, 4_096).is_err(), "changed at {at}");
+        assert!(read_in_steps(&spoilt, 4_096).is_err(), "changed at {at}");
     }
 }
 
 #[test]
 fn refuses_parts_that_are_left_out_doubled_or_moved() {
-    let parts = pieces(&TestCluster::founded(), &seeded(1), |_| ());
+    let parts = build_file_pieces(&TestCluster::new(), &signing_key_from_seed(1), |_| ());
     let without =
         |n: usize| parts.iter().enumerate().filter(|(at, _)| *at != n).map(|(_, p)| &p[..]).collect::<Vec<_>>();
     for n in 0..parts.len() {
-        assert!(read(&without(n).concat(), 4_096).is_err(), "without part {n}");
+        assert!(read_in_steps(&without(n).concat(), 4_096).is_err(), "without part {n}");
     }
     let mut doubled = parts.clone();
     doubled.insert(2, parts[1].clone());
     let mut moved = parts.clone();
     moved.swap(1, 2);
     for spoilt in [doubled, moved] {
-        assert_eq!(read(&spoilt.concat(), 4_096).err(), Some(FileBroken::Changed));
+        assert_eq!(read_in_steps(&spoilt.concat(), 4_096).err(), Some(SnapshotFileError::Changed));
     }
 }
 
 #[test]
-fn refuses_another_state_another_chain_and_another_signature_though_all_hashes_are_made_anew() {
-    let cluster = TestCluster::founded();
-    let told = |signer: u8, spoil: &dyn Fn(&mut Vec<ImagePair>)| {
-        read(&pieces(&cluster, &seeded(signer), |pairs| spoil(pairs)).concat(), 4_096).err()
+fn refuses_altered_state_or_foreign_signer_despite_recomputed_hashes() {
+    let cluster = TestCluster::new();
+    let read_error = |signer: u8, spoil: &dyn Fn(&mut Vec<SnapshotPair>)| {
+        read_in_steps(
+            &build_file_pieces(&cluster, &signing_key_from_seed(signer), |pairs| spoil(pairs)).concat(),
+            4_096,
+        )
+        .err()
     };
-    assert_eq!(told(1, &|_| ()), None);
-    assert_eq!(told(2, &|_| ()), Some(FileBroken::Forged), "a key that is no member's");
-    let of = |table: Table| move |pair: &ImagePair| pair.key.first() == Some(&(table as u8));
+    assert_eq!(read_error(1, &|_| ()), None);
+    assert_eq!(read_error(2, &|_| ()), Some(SnapshotFileError::Forged), "a key that is no member's");
+    let of = |table: Table| move |pair: &SnapshotPair| pair.key.first() == Some(&(table as u8));
     let change = |table: Table| {
-        move |pairs: &mut Vec<ImagePair>| {
+        move |pairs: &mut Vec<SnapshotPair>| {
             let found = pairs.iter_mut().find(|pair| of(table)(pair)).unwrap();
             *found.value.last_mut().unwrap() ^= 1;
         }
     };
-    assert_eq!(told(1, &change(Table::WrappingKeys)), Some(FileBroken::OtherState), "a sealed record");
-    assert_eq!(told(1, &|pairs| pairs.retain(|pair| !of(Table::WrappingKeys)(pair))), Some(FileBroken::OtherState));
-    assert_eq!(told(1, &|pairs| drop(pairs.pop())), Some(FileBroken::OtherState), "without the state's end");
+    assert_eq!(read_error(1, &change(Table::WrappingKeys)), Some(SnapshotFileError::OtherState), "a sealed record");
+    assert_eq!(
+        read_error(1, &|pairs| pairs.retain(|pair| !of(Table::WrappingKeys)(pair))),
+        Some(SnapshotFileError::OtherState)
+    );
+    assert_eq!(
+        read_error(1, &|pairs| drop(pairs.pop())),
+        Some(SnapshotFileError::OtherState),
+        "without the state's end"
+    );
 }
 
 #[test]
-fn refuses_a_file_of_a_newer_format_by_that_name() {
-    let mut file = whole(&TestCluster::founded());
+fn refuses_newer_format_with_specific_error() {
+    let mut file = valid_snapshot_file(&TestCluster::new());
     file[9] = 2;
-    assert_eq!(read(&file, 4_096).err(), Some(FileBroken::Newer));
+    assert_eq!(read_in_steps(&file, 4_096).err(), Some(SnapshotFileError::Newer));
     file[4] ^= 1;
-    assert_eq!(read(&file, 4_096).err(), Some(FileBroken::NotASnapshot));
+    assert_eq!(read_in_steps(&file, 4_096).err(), Some(SnapshotFileError::NotASnapshot));
 }

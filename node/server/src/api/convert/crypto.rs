@@ -1,11 +1,11 @@
 //! Encryption, decryption and re-encryption, one by one, in batches and in streams.
 
-use super::{Names, Parsed, context, key_name, named, read, wanted};
+use super::{ConvertResult, KeyNameParser, bad_request, parse_context, parse_key_name, parse_name, parse_read_options};
 use crate::api::status;
-use crate::key_cache::{Decrypted, Encrypted, ReEncrypted};
+use crate::key_cache::{DecryptOutput, EncryptOutput, ReEncryptOutput};
 use crate::service::{
-    BatchRequest, Batched, DecryptRequest, DecryptStreamRequest, EncryptRequest, EncryptStreamRequest, PIECE_BYTES_MAX,
-    Piece, PipelineAnswer, PipelineDone, PipelineItem, PipelineRequest, ReEncryptRequest,
+    BatchRequest, BatchResponse, DecryptRequest, DecryptStreamRequest, EncryptRequest, EncryptStreamRequest,
+    PIECE_BYTES_MAX, PipelineItem, PipelineItemAnswer, PipelineOutput, PipelineRequest, ReEncryptRequest, StreamInput,
 };
 use claviger_core::ciphertext::{OVERHEAD_BYTES, PLAINTEXT_BYTES_MAX, StreamHeader};
 use claviger_core::error::{Error, InvalidRequest};
@@ -18,201 +18,224 @@ use claviger_proto::v1::{
     decrypt_stream_response, encrypt_stream_request, encrypt_stream_response, pipeline_request, pipeline_response,
 };
 
-pub(in crate::api) fn encrypt(req: v1::EncryptRequest) -> Parsed<EncryptRequest> {
-    encrypt_item(req, &mut Names::default())
+pub(in crate::api) fn parse_encrypt(req: v1::EncryptRequest) -> ConvertResult<EncryptRequest> {
+    parse_encrypt_item(req, &mut KeyNameParser::default())
 }
 
-fn encrypt_item(req: v1::EncryptRequest, names: &mut Names) -> Parsed<EncryptRequest> {
+fn parse_encrypt_item(req: v1::EncryptRequest, names: &mut KeyNameParser) -> ConvertResult<EncryptRequest> {
     if req.plaintext.len() > PLAINTEXT_BYTES_MAX {
         return Err(InvalidRequest::TooLong("a plaintext of more than 65,536 bytes").into());
     }
-    let plaintext = SecretBytes::take(req.plaintext.into());
+    let plaintext = SecretBytes::from_vec(req.plaintext.into());
     Ok(EncryptRequest {
-        name: names.read(&req.name)?,
+        name: names.parse(&req.name)?,
         plaintext,
-        context: context(&req.context)?,
-        read: read(req.read),
+        context: parse_context(&req.context)?,
+        read: parse_read_options(req.read),
     })
 }
 
-pub(in crate::api) fn encrypt_done((sealed, revision): (Encrypted, u64)) -> v1::EncryptResponse {
-    v1::EncryptResponse { ciphertext: sealed.ciphertext.into(), version: sealed.version, revision }
+pub(in crate::api) fn encrypt_response((encrypted, revision): (EncryptOutput, u64)) -> v1::EncryptResponse {
+    v1::EncryptResponse { ciphertext: encrypted.ciphertext.into(), version: encrypted.version, revision }
 }
 
-pub(in crate::api) fn decrypt(req: v1::DecryptRequest) -> Parsed<DecryptRequest> {
-    decrypt_item(req, &mut Names::default())
+pub(in crate::api) fn parse_decrypt(req: v1::DecryptRequest) -> ConvertResult<DecryptRequest> {
+    parse_decrypt_item(req, &mut KeyNameParser::default())
 }
 
-fn decrypt_item(req: v1::DecryptRequest, names: &mut Names) -> Parsed<DecryptRequest> {
-    let (name, context) = (names.read(&req.name)?, context(&req.context)?);
+fn parse_decrypt_item(req: v1::DecryptRequest, names: &mut KeyNameParser) -> ConvertResult<DecryptRequest> {
+    let (name, context) = (names.parse(&req.name)?, parse_context(&req.context)?);
     Ok(DecryptRequest {
         name,
         version: req.version,
-        ciphertext: ciphertext(req.ciphertext.into())?,
+        ciphertext: check_ciphertext_length(req.ciphertext.into())?,
         context,
-        read: read(req.read),
+        read: parse_read_options(req.read),
     })
 }
 
-fn ciphertext(bytes: Vec<u8>) -> Parsed<Vec<u8>> {
+fn check_ciphertext_length(bytes: Vec<u8>) -> ConvertResult<Vec<u8>> {
     if bytes.len() > PLAINTEXT_BYTES_MAX + OVERHEAD_BYTES {
         return Err(InvalidRequest::TooLong("a ciphertext of more than 65,664 bytes").into());
     }
     Ok(bytes)
 }
 
-pub(in crate::api) fn decrypt_done((clear, revision): (Decrypted, u64)) -> v1::DecryptResponse {
-    v1::DecryptResponse { plaintext: clear.plaintext.expose_owned().into(), version: clear.version, revision }
+pub(in crate::api) fn decrypt_response((decrypted, revision): (DecryptOutput, u64)) -> v1::DecryptResponse {
+    v1::DecryptResponse { plaintext: decrypted.plaintext.expose_owned().into(), version: decrypted.version, revision }
 }
 
-pub(in crate::api) fn re_encrypt(req: v1::ReEncryptRequest) -> Parsed<ReEncryptRequest> {
-    re_encrypt_item(req, &mut Names::default())
+pub(in crate::api) fn parse_re_encrypt(req: v1::ReEncryptRequest) -> ConvertResult<ReEncryptRequest> {
+    parse_re_encrypt_item(req, &mut KeyNameParser::default())
 }
 
-fn re_encrypt_item(req: v1::ReEncryptRequest, names: &mut Names) -> Parsed<ReEncryptRequest> {
+fn parse_re_encrypt_item(req: v1::ReEncryptRequest, names: &mut KeyNameParser) -> ConvertResult<ReEncryptRequest> {
     Ok(ReEncryptRequest {
-        name: names.read(&req.name)?,
-        ciphertext: ciphertext(req.ciphertext.into())?,
-        context: context(&req.context)?,
+        name: names.parse(&req.name)?,
+        ciphertext: check_ciphertext_length(req.ciphertext.into())?,
+        context: parse_context(&req.context)?,
         version: req.source_version,
-        destination: destination(&req.destination)?,
-        new_context: req.new_context.map(|new| context(&new.pairs)).transpose()?,
-        read: read(req.read),
+        destination: parse_destination(&req.destination)?,
+        new_context: req.new_context.map(|new| parse_context(&new.pairs)).transpose()?,
+        read: parse_read_options(req.read),
     })
 }
 
-fn destination(name: &str) -> Parsed<Option<KeyName>> {
-    if name.is_empty() { Ok(None) } else { Ok(Some(named("destination", name)?)) }
+fn parse_destination(name: &str) -> ConvertResult<Option<KeyName>> {
+    if name.is_empty() { Ok(None) } else { Ok(Some(parse_name("destination", name)?)) }
 }
 
-pub(in crate::api) fn re_encrypt_done((sealed, revision): (ReEncrypted, u64)) -> v1::ReEncryptResponse {
-    let ReEncrypted { ciphertext, version, source_version } = sealed;
+pub(in crate::api) fn re_encrypt_response((encrypted, revision): (ReEncryptOutput, u64)) -> v1::ReEncryptResponse {
+    let ReEncryptOutput { ciphertext, version, source_version } = encrypted;
     v1::ReEncryptResponse { ciphertext: ciphertext.into(), version, source_version, revision }
 }
 
 /// Refuses read options of an item: they apply to a whole batch.
-fn unread(read: Option<v1::ReadOptions>) -> Parsed<()> {
-    read.map_or(Ok(()), |_| Err(wanted("read options for the batch only, not for its items")))
+fn refuse_item_read_options(read: Option<v1::ReadOptions>) -> ConvertResult<()> {
+    read.map_or(Ok(()), |_| Err(bad_request("read options for the batch only, not for its items")))
 }
 
-pub(in crate::api) fn batch_encrypt(req: v1::BatchEncryptRequest) -> Parsed<BatchRequest<EncryptRequest>> {
-    let mut names = Names::default();
-    let item = |item: v1::EncryptRequest| unread(item.read).and_then(|()| encrypt_item(item, &mut names));
-    BatchRequest::new(req.requests.into_iter().map(item), read(req.read))
+pub(in crate::api) fn parse_batch_encrypt(req: v1::BatchEncryptRequest) -> ConvertResult<BatchRequest<EncryptRequest>> {
+    let mut names = KeyNameParser::default();
+    let item = |item: v1::EncryptRequest| {
+        refuse_item_read_options(item.read).and_then(|()| parse_encrypt_item(item, &mut names))
+    };
+    BatchRequest::new(req.requests.into_iter().map(item), parse_read_options(req.read))
 }
 
-pub(in crate::api) fn batch_encrypt_done(done: Batched<Encrypted>) -> v1::BatchEncryptResponse {
+pub(in crate::api) fn batch_encrypt_response(output: BatchResponse<EncryptOutput>) -> v1::BatchEncryptResponse {
     use batch_encrypt_result::Outcome;
-    let revision = done.sequence;
-    let outcome = |answer: Result<Encrypted, Error>| {
-        let good = answer.map(|sealed| Outcome::Response(encrypt_done((sealed, revision))));
-        good.unwrap_or_else(|why| Outcome::Error(status::item(why, Operation::Encrypt)))
+    let revision = output.revision;
+    let outcome = |answer: Result<EncryptOutput, Error>| {
+        let good = answer.map(|encrypted| Outcome::Response(encrypt_response((encrypted, revision))));
+        good.unwrap_or_else(|error| Outcome::Error(status::to_item_error(error, Operation::Encrypt)))
     };
     let result = |answer| v1::BatchEncryptResult { outcome: Some(outcome(answer)) };
-    v1::BatchEncryptResponse { results: done.answers.into_iter().map(result).collect(), revision }
+    v1::BatchEncryptResponse { results: output.answers.into_iter().map(result).collect(), revision }
 }
 
-pub(in crate::api) fn batch_decrypt(req: v1::BatchDecryptRequest) -> Parsed<BatchRequest<DecryptRequest>> {
-    let mut names = Names::default();
-    let item = |item: v1::DecryptRequest| unread(item.read).and_then(|()| decrypt_item(item, &mut names));
-    BatchRequest::new(req.requests.into_iter().map(item), read(req.read))
+pub(in crate::api) fn parse_batch_decrypt(req: v1::BatchDecryptRequest) -> ConvertResult<BatchRequest<DecryptRequest>> {
+    let mut names = KeyNameParser::default();
+    let item = |item: v1::DecryptRequest| {
+        refuse_item_read_options(item.read).and_then(|()| parse_decrypt_item(item, &mut names))
+    };
+    BatchRequest::new(req.requests.into_iter().map(item), parse_read_options(req.read))
 }
 
-pub(in crate::api) fn batch_decrypt_done(done: Batched<Decrypted>) -> v1::BatchDecryptResponse {
+pub(in crate::api) fn batch_decrypt_response(output: BatchResponse<DecryptOutput>) -> v1::BatchDecryptResponse {
     use batch_decrypt_result::Outcome;
-    let revision = done.sequence;
-    let outcome = |answer: Result<Decrypted, Error>| {
-        let good = answer.map(|clear| Outcome::Response(decrypt_done((clear, revision))));
-        good.unwrap_or_else(|why| Outcome::Error(status::item(why, Operation::Decrypt)))
+    let revision = output.revision;
+    let outcome = |answer: Result<DecryptOutput, Error>| {
+        let good = answer.map(|decrypted| Outcome::Response(decrypt_response((decrypted, revision))));
+        good.unwrap_or_else(|error| Outcome::Error(status::to_item_error(error, Operation::Decrypt)))
     };
     let result = |answer| v1::BatchDecryptResult { outcome: Some(outcome(answer)) };
-    v1::BatchDecryptResponse { results: done.answers.into_iter().map(result).collect(), revision }
+    v1::BatchDecryptResponse { results: output.answers.into_iter().map(result).collect(), revision }
 }
 
-pub(in crate::api) fn batch_re_encrypt(req: v1::BatchReEncryptRequest) -> Parsed<BatchRequest<ReEncryptRequest>> {
-    let mut names = Names::default();
-    let item = |item: v1::ReEncryptRequest| unread(item.read).and_then(|()| re_encrypt_item(item, &mut names));
-    BatchRequest::new(req.requests.into_iter().map(item), read(req.read))
+pub(in crate::api) fn parse_batch_re_encrypt(
+    req: v1::BatchReEncryptRequest,
+) -> ConvertResult<BatchRequest<ReEncryptRequest>> {
+    let mut names = KeyNameParser::default();
+    let item = |item: v1::ReEncryptRequest| {
+        refuse_item_read_options(item.read).and_then(|()| parse_re_encrypt_item(item, &mut names))
+    };
+    BatchRequest::new(req.requests.into_iter().map(item), parse_read_options(req.read))
 }
 
-pub(in crate::api) fn batch_re_encrypt_done(done: Batched<ReEncrypted>) -> v1::BatchReEncryptResponse {
+pub(in crate::api) fn batch_re_encrypt_response(output: BatchResponse<ReEncryptOutput>) -> v1::BatchReEncryptResponse {
     use batch_re_encrypt_result::Outcome;
-    let revision = done.sequence;
-    let outcome = |answer: Result<ReEncrypted, Error>| {
-        let good = answer.map(|sealed| Outcome::Response(re_encrypt_done((sealed, revision))));
-        good.unwrap_or_else(|why| Outcome::Error(status::item(why, Operation::ReEncrypt)))
+    let revision = output.revision;
+    let outcome = |answer: Result<ReEncryptOutput, Error>| {
+        let good = answer.map(|encrypted| Outcome::Response(re_encrypt_response((encrypted, revision))));
+        good.unwrap_or_else(|error| Outcome::Error(status::to_item_error(error, Operation::ReEncrypt)))
     };
     let result = |answer| v1::BatchReEncryptResult { outcome: Some(outcome(answer)) };
-    v1::BatchReEncryptResponse { results: done.answers.into_iter().map(result).collect(), revision }
+    v1::BatchReEncryptResponse { results: output.answers.into_iter().map(result).collect(), revision }
 }
 
 /// Fails if the frame has no item. An invalid item does not fail the stream: only that item gets an error.
-pub(in crate::api) fn pipeline_item(frame: v1::PipelineRequest, names: &mut Names) -> Parsed<PipelineItem> {
+pub(in crate::api) fn parse_pipeline_item(
+    frame: v1::PipelineRequest,
+    names: &mut KeyNameParser,
+) -> ConvertResult<PipelineItem> {
     use pipeline_request::Ask;
-    let req = match frame.ask.ok_or(wanted("encrypt, decrypt or re_encrypt in every frame"))? {
-        Ask::Encrypt(req) => PipelineRequest::Encrypt(encrypt_item(req, names)),
-        Ask::Decrypt(req) => PipelineRequest::Decrypt(decrypt_item(req, names)),
-        Ask::ReEncrypt(req) => PipelineRequest::ReEncrypt(re_encrypt_item(req, names)),
+    let req = match frame.ask.ok_or(bad_request("encrypt, decrypt or re_encrypt in every frame"))? {
+        Ask::Encrypt(req) => PipelineRequest::Encrypt(parse_encrypt_item(req, names)),
+        Ask::Decrypt(req) => PipelineRequest::Decrypt(parse_decrypt_item(req, names)),
+        Ask::ReEncrypt(req) => PipelineRequest::ReEncrypt(parse_re_encrypt_item(req, names)),
     };
     Ok(PipelineItem { id: frame.id, req })
 }
 
-pub(in crate::api) fn pipeline_answer(answer: PipelineAnswer) -> v1::PipelineResponse {
+pub(in crate::api) fn pipeline_response(answer: PipelineItemAnswer) -> v1::PipelineResponse {
     use pipeline_response::Outcome;
-    let good = |(done, revision)| match done {
-        PipelineDone::Encrypted(sealed) => Outcome::Encrypt(encrypt_done((sealed, revision))),
-        PipelineDone::Decrypted(clear) => Outcome::Decrypt(decrypt_done((clear, revision))),
-        PipelineDone::ReEncrypted(sealed) => Outcome::ReEncrypt(re_encrypt_done((sealed, revision))),
+    let good = |(output, revision)| match output {
+        PipelineOutput::Encrypted(encrypted) => Outcome::Encrypt(encrypt_response((encrypted, revision))),
+        PipelineOutput::Decrypted(decrypted) => Outcome::Decrypt(decrypt_response((decrypted, revision))),
+        PipelineOutput::ReEncrypted(encrypted) => Outcome::ReEncrypt(re_encrypt_response((encrypted, revision))),
     };
-    let outcome =
-        answer.outcome.into_inner().map_or_else(|why| Outcome::Error(status::item(why, answer.operation)), good);
+    let outcome = answer
+        .outcome
+        .into_inner()
+        .map_or_else(|error| Outcome::Error(status::to_item_error(error, answer.operation)), good);
     v1::PipelineResponse { id: answer.id, outcome: Some(outcome) }
 }
 
-pub(in crate::api) fn sealing_piece(frame: v1::EncryptStreamRequest) -> Parsed<Piece<EncryptStreamRequest>> {
+pub(in crate::api) fn parse_encrypt_stream_frame(
+    frame: v1::EncryptStreamRequest,
+) -> ConvertResult<StreamInput<EncryptStreamRequest>> {
     use encrypt_stream_request::Part;
-    match frame.part.ok_or(wanted("start or plaintext in every frame"))? {
-        Part::Plaintext(bytes) => Ok(Piece::Bytes(piece(bytes.into())?)),
+    match frame.part.ok_or(bad_request("start or plaintext in every frame"))? {
+        Part::Plaintext(bytes) => Ok(StreamInput::Bytes(parse_frame_bytes(bytes.into())?)),
         Part::Start(v1::EncryptStreamStart { name, context: pairs, min_revision }) => {
-            let (name, context) = (key_name(&name)?, context(&pairs)?);
-            Ok(Piece::Start(EncryptStreamRequest { name, context, min_revision }))
+            let (name, context) = (parse_key_name(&name)?, parse_context(&pairs)?);
+            Ok(StreamInput::Start(EncryptStreamRequest { name, context, min_revision }))
         }
     }
 }
 
-pub(in crate::api) fn opening_piece(frame: v1::DecryptStreamRequest) -> Parsed<Piece<DecryptStreamRequest>> {
+pub(in crate::api) fn parse_decrypt_stream_frame(
+    frame: v1::DecryptStreamRequest,
+) -> ConvertResult<StreamInput<DecryptStreamRequest>> {
     use decrypt_stream_request::Part;
-    match frame.part.ok_or(wanted("start or ciphertext in every frame"))? {
-        Part::Ciphertext(bytes) => Ok(Piece::Bytes(piece(bytes.into())?)),
+    match frame.part.ok_or(bad_request("start or ciphertext in every frame"))? {
+        Part::Ciphertext(bytes) => Ok(StreamInput::Bytes(parse_frame_bytes(bytes.into())?)),
         Part::Start(v1::DecryptStreamStart { name, context: pairs, header, min_revision }) => {
-            let (name, context) = (key_name(&name)?, context(&pairs)?);
-            Ok(Piece::Start(DecryptStreamRequest { name, context, header: header.into(), min_revision }))
+            let (name, context) = (parse_key_name(&name)?, parse_context(&pairs)?);
+            Ok(StreamInput::Start(DecryptStreamRequest { name, context, header: header.into(), min_revision }))
         }
     }
 }
 
-fn piece(bytes: Vec<u8>) -> Parsed<SecretBytes> {
+fn parse_frame_bytes(bytes: Vec<u8>) -> ConvertResult<SecretBytes> {
     if bytes.is_empty() || bytes.len() > PIECE_BYTES_MAX {
-        return Err(wanted("1 to 131,072 bytes in a frame"));
+        return Err(bad_request("1 to 131,072 bytes in a frame"));
     }
-    Ok(SecretBytes::take(bytes))
+    Ok(SecretBytes::from_vec(bytes))
 }
 
-pub(in crate::api) fn sealing_started(header: &StreamHeader, revision: u64) -> v1::EncryptStreamResponse {
+pub(in crate::api) fn encrypt_stream_started_response(
+    header: &StreamHeader,
+    revision: u64,
+) -> v1::EncryptStreamResponse {
     let (version, header) = (header.header().version, header.as_bytes().to_vec().into());
     let started = v1::EncryptStreamStarted { header, version, revision };
     v1::EncryptStreamResponse { part: Some(encrypt_stream_response::Part::Started(started)) }
 }
 
-pub(in crate::api) fn opening_started(header: &StreamHeader, revision: u64) -> v1::DecryptStreamResponse {
+pub(in crate::api) fn decrypt_stream_started_response(
+    header: &StreamHeader,
+    revision: u64,
+) -> v1::DecryptStreamResponse {
     let started = v1::DecryptStreamStarted { version: header.header().version, revision };
     v1::DecryptStreamResponse { part: Some(decrypt_stream_response::Part::Started(started)) }
 }
 
-pub(in crate::api) fn sealed_chunk(chunk: SecretBytes) -> v1::EncryptStreamResponse {
+pub(in crate::api) fn encrypted_chunk_response(chunk: SecretBytes) -> v1::EncryptStreamResponse {
     v1::EncryptStreamResponse { part: Some(encrypt_stream_response::Part::Ciphertext(chunk.expose_owned().into())) }
 }
 
-pub(in crate::api) fn opened_chunk(chunk: SecretBytes) -> v1::DecryptStreamResponse {
+pub(in crate::api) fn decrypted_chunk_response(chunk: SecretBytes) -> v1::DecryptStreamResponse {
     v1::DecryptStreamResponse { part: Some(decrypt_stream_response::Part::Plaintext(chunk.expose_owned().into())) }
 }

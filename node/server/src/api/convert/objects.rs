@@ -1,7 +1,10 @@
 //! Requests and answers about managed objects.
 
-use super::{Parsed, array, bad_field, named, rows, stamp, timestamp, wanted};
-use crate::service::{NewObjectRequest, RequestStamp};
+use super::{
+    ConvertResult, bad_field, bad_request, parse_array, parse_name, parse_page_size, take_idempotency_key,
+    timestamp_to_proto,
+};
+use crate::service::{NewObjectRequest, OptionalIdempotencyKey};
 use bytes::Bytes;
 use claviger_core::crypto::raw::{self, CipherInput, CipherMode, MacInput, RawCiphertext};
 use claviger_core::decide::{NewObject, ObjectList, ObjectQuery, RestorableObjectList};
@@ -13,63 +16,81 @@ use claviger_core::object::{
 use claviger_core::secret::SecretBytes;
 use claviger_proto::v1;
 
-pub(in crate::api) fn create_object(mut req: v1::CreateObjectRequest) -> Parsed<NewObjectRequest> {
-    let request = stamp(&mut req, |req| &mut req.request_id)?;
-    Ok(NewObjectRequest { tenant: parent(&req.parent)?, new: new_object(req.object)?, request })
+pub(in crate::api) fn parse_create_object(mut req: v1::CreateObjectRequest) -> ConvertResult<NewObjectRequest> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok(NewObjectRequest {
+        tenant: parse_parent_tenant(&req.parent)?,
+        new: parse_new_object(req.object)?,
+        idempotency_key,
+    })
 }
 
-pub(in crate::api) fn register_object(mut req: v1::RegisterObjectRequest) -> Parsed<(NewObjectRequest, SecretBytes)> {
-    let request = stamp(&mut req, |req| &mut req.request_id)?;
-    let new = NewObjectRequest { tenant: parent(&req.parent)?, new: new_object(req.object)?, request };
-    Ok((new, SecretBytes::take(req.material.into())))
+pub(in crate::api) fn parse_register_object(
+    mut req: v1::RegisterObjectRequest,
+) -> ConvertResult<(NewObjectRequest, SecretBytes)> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    let new = NewObjectRequest {
+        tenant: parse_parent_tenant(&req.parent)?,
+        new: parse_new_object(req.object)?,
+        idempotency_key,
+    };
+    Ok((new, SecretBytes::from_vec(req.material.into())))
 }
 
-pub(in crate::api) trait Edit: Fn(&mut ObjectMetadata) -> Result<(), InvalidRequest> {}
-impl<F: Fn(&mut ObjectMetadata) -> Result<(), InvalidRequest>> Edit for F {}
+pub(in crate::api) trait MetadataEdit: Fn(&mut ObjectMetadata) -> Result<(), InvalidRequest> {}
+impl<F: Fn(&mut ObjectMetadata) -> Result<(), InvalidRequest>> MetadataEdit for F {}
 
-pub(in crate::api) fn update_object(
+pub(in crate::api) fn parse_update_object(
     mut req: v1::UpdateObjectRequest,
-) -> Parsed<((ObjectPath, RequestStamp), impl Edit)> {
-    let target = (named("name", &req.name)?, stamp(&mut req, |req| &mut req.request_id)?);
-    let new = metadata(req.names, req.attributes)?;
+) -> ConvertResult<((ObjectPath, OptionalIdempotencyKey), impl MetadataEdit)> {
+    let target = (parse_name("name", &req.name)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?);
+    let new = parse_object_metadata(req.names, req.attributes)?;
     Ok((target, move |old: &mut ObjectMetadata| {
         old.clone_from(&new);
         Ok(())
     }))
 }
 
-pub(in crate::api) fn activate_object(mut req: v1::ActivateObjectRequest) -> Parsed<(ObjectPath, RequestStamp)> {
-    Ok((named("name", &req.name)?, stamp(&mut req, |req| &mut req.request_id)?))
+pub(in crate::api) fn parse_activate_object(
+    mut req: v1::ActivateObjectRequest,
+) -> ConvertResult<(ObjectPath, OptionalIdempotencyKey)> {
+    Ok((parse_name("name", &req.name)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn revoke_object(mut req: v1::RevokeObjectRequest) -> Parsed<(ObjectPath, bool, RequestStamp)> {
-    Ok((named("name", &req.name)?, req.compromised, stamp(&mut req, |req| &mut req.request_id)?))
+pub(in crate::api) fn parse_revoke_object(
+    mut req: v1::RevokeObjectRequest,
+) -> ConvertResult<(ObjectPath, bool, OptionalIdempotencyKey)> {
+    Ok((parse_name("name", &req.name)?, req.compromised, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn destroy_object(mut req: v1::DestroyObjectRequest) -> Parsed<(ObjectPath, RequestStamp)> {
-    Ok((named("name", &req.name)?, stamp(&mut req, |req| &mut req.request_id)?))
+pub(in crate::api) fn parse_destroy_object(
+    mut req: v1::DestroyObjectRequest,
+) -> ConvertResult<(ObjectPath, OptionalIdempotencyKey)> {
+    Ok((parse_name("name", &req.name)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn get_object(req: v1::GetObjectRequest) -> Parsed<ObjectPath> {
-    named("name", &req.name)
+pub(in crate::api) fn parse_get_object(req: v1::GetObjectRequest) -> ConvertResult<ObjectPath> {
+    parse_name("name", &req.name)
 }
 
-pub(in crate::api) fn restore_object(mut req: v1::RestoreObjectRequest) -> Parsed<(ObjectPath, RequestStamp)> {
-    Ok((named("name", &req.name)?, stamp(&mut req, |req| &mut req.request_id)?))
+pub(in crate::api) fn parse_restore_object(
+    mut req: v1::RestoreObjectRequest,
+) -> ConvertResult<(ObjectPath, OptionalIdempotencyKey)> {
+    Ok((parse_name("name", &req.name)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn list_restorable_objects(
+pub(in crate::api) fn parse_list_restorable_objects(
     req: v1::ListRestorableObjectsRequest,
-) -> Parsed<(Segment, Option<[u8; 32]>)> {
-    Ok((parent(&req.parent)?, page_start(&req.page_token)?))
+) -> ConvertResult<(Segment, Option<[u8; 32]>)> {
+    Ok((parse_parent_tenant(&req.parent)?, parse_page_token(&req.page_token)?))
 }
 
-pub(in crate::api) fn list_restorable_objects_done(
+pub(in crate::api) fn list_restorable_objects_response(
     (list, revision): (RestorableObjectList, u64),
 ) -> v1::ListRestorableObjectsResponse {
     let out = |one: RestorableObject| v1::RestorableObject {
-        object: Some(object_out(one.object)),
-        delete_time: Some(timestamp(one.until)),
+        object: Some(object_to_proto(one.object)),
+        delete_time: Some(timestamp_to_proto(one.until)),
     };
     let next_page_token = list.next.map_or_else(Vec::new, Vec::from).into();
     v1::ListRestorableObjectsResponse {
@@ -79,52 +100,63 @@ pub(in crate::api) fn list_restorable_objects_done(
     }
 }
 
-fn page_start(token: &[u8]) -> Parsed<Option<[u8; 32]>> {
-    (!token.is_empty()).then(|| array(token, "the page token that the page before gave")).transpose()
+fn parse_page_token(token: &[u8]) -> ConvertResult<Option<[u8; 32]>> {
+    (!token.is_empty()).then(|| parse_array(token, "the page token that the page before gave")).transpose()
 }
 
-pub(in crate::api) fn list_objects(req: v1::ListObjectsRequest) -> Parsed<(Segment, ObjectQuery)> {
-    let page = ObjectQuery::Page(rows(req.page_size)?, page_start(&req.page_token)?);
-    Ok((parent(&req.parent)?, if req.named.is_empty() { page } else { ObjectQuery::Named(req.named) }))
+pub(in crate::api) fn parse_list_objects(req: v1::ListObjectsRequest) -> ConvertResult<(Segment, ObjectQuery)> {
+    let page = ObjectQuery::Page(parse_page_size(req.page_size)?, parse_page_token(&req.page_token)?);
+    Ok((parse_parent_tenant(&req.parent)?, if req.named.is_empty() { page } else { ObjectQuery::ByName(req.named) }))
 }
 
-pub(in crate::api) fn list_objects_done((list, revision): (ObjectList, u64)) -> v1::ListObjectsResponse {
+pub(in crate::api) fn list_objects_response((list, revision): (ObjectList, u64)) -> v1::ListObjectsResponse {
     let next_page_token = list.next.map_or_else(Vec::new, Vec::from).into();
-    v1::ListObjectsResponse { objects: list.objects.into_iter().map(object_out).collect(), next_page_token, revision }
+    v1::ListObjectsResponse {
+        objects: list.objects.into_iter().map(object_to_proto).collect(),
+        next_page_token,
+        revision,
+    }
 }
 
-pub(in crate::api) fn export_object(req: v1::ExportObjectRequest) -> Parsed<ObjectPath> {
-    named("name", &req.name)
+pub(in crate::api) fn parse_export_object(req: v1::ExportObjectRequest) -> ConvertResult<ObjectPath> {
+    parse_name("name", &req.name)
 }
 
-pub(in crate::api) fn export_object_done(
+pub(in crate::api) fn export_object_response(
     ((object, material), revision): ((ObjectRecord, SecretBytes), u64),
 ) -> v1::ExportObjectResponse {
-    v1::ExportObjectResponse { object: Some(object_out(object)), material: material.expose_owned().into(), revision }
+    v1::ExportObjectResponse {
+        object: Some(object_to_proto(object)),
+        material: material.expose_owned().into(),
+        revision,
+    }
 }
 
-pub(in crate::api) fn encrypt_raw(req: v1::EncryptRawRequest) -> Parsed<(ObjectPath, CipherInput)> {
-    Ok((named("name", &req.name)?, cipher_input(req.mode(), [req.iv, req.associated_data, req.data])?))
+pub(in crate::api) fn parse_encrypt_raw(req: v1::EncryptRawRequest) -> ConvertResult<(ObjectPath, CipherInput)> {
+    Ok((parse_name("name", &req.name)?, parse_cipher_input(req.mode(), [req.iv, req.associated_data, req.data])?))
 }
 
-pub(in crate::api) fn encrypt_raw_done((made, revision): (RawCiphertext, u64)) -> v1::EncryptRawResponse {
-    v1::EncryptRawResponse { data: made.ciphertext.into(), iv: made.iv.into(), revision }
+pub(in crate::api) fn encrypt_raw_response((encrypted, revision): (RawCiphertext, u64)) -> v1::EncryptRawResponse {
+    v1::EncryptRawResponse { data: encrypted.ciphertext.into(), iv: encrypted.iv.into(), revision }
 }
 
-pub(in crate::api) fn decrypt_raw(req: v1::DecryptRawRequest) -> Parsed<(ObjectPath, CipherInput)> {
-    Ok((named("name", &req.name)?, cipher_input(req.mode(), [req.iv, req.associated_data, req.data])?))
+pub(in crate::api) fn parse_decrypt_raw(req: v1::DecryptRawRequest) -> ConvertResult<(ObjectPath, CipherInput)> {
+    Ok((parse_name("name", &req.name)?, parse_cipher_input(req.mode(), [req.iv, req.associated_data, req.data])?))
 }
 
-pub(in crate::api) fn decrypt_raw_done((plaintext, revision): (SecretBytes, u64)) -> v1::DecryptRawResponse {
+pub(in crate::api) fn decrypt_raw_response((plaintext, revision): (SecretBytes, u64)) -> v1::DecryptRawResponse {
     v1::DecryptRawResponse { data: plaintext.expose_owned().into(), revision }
 }
 
-pub(in crate::api) fn mac_raw(req: v1::MacRawRequest) -> Parsed<(ObjectPath, MacInput)> {
+pub(in crate::api) fn parse_mac_raw(req: v1::MacRawRequest) -> ConvertResult<(ObjectPath, MacInput)> {
     let hash = (req.algorithm != 0).then(|| raw::hash_of_hmac(req.algorithm).ok_or(raw::NOT_HMAC)).transpose()?;
-    Ok((named("name", &req.name)?, MacInput { hash, data: req.data.into(), expected: req.expected.map(Vec::from) }))
+    Ok((
+        parse_name("name", &req.name)?,
+        MacInput { hash, data: req.data.into(), expected: req.expected.map(Vec::from) },
+    ))
 }
 
-pub(in crate::api) fn mac_raw_done((mac, revision): (Vec<u8>, u64)) -> v1::MacRawResponse {
+pub(in crate::api) fn mac_raw_response((mac, revision): (Vec<u8>, u64)) -> v1::MacRawResponse {
     v1::MacRawResponse { mac: mac.into(), revision }
 }
 
@@ -132,27 +164,27 @@ pub(in crate::api) fn mac_raw_done((mac, revision): (Vec<u8>, u64)) -> v1::MacRa
 macro_rules! with_object {
     ($($done:ident $answer:ident,)+) => {$(
         pub(in crate::api) fn $done((object, revision): (ObjectRecord, u64)) -> v1::$answer {
-            v1::$answer { object: Some(object_out(object)), revision }
+            v1::$answer { object: Some(object_to_proto(object)), revision }
         }
     )+};
 }
 
 with_object! {
-    create_object_done CreateObjectResponse,
-    register_object_done RegisterObjectResponse,
-    update_object_done UpdateObjectResponse,
-    activate_object_done ActivateObjectResponse,
-    revoke_object_done RevokeObjectResponse,
-    destroy_object_done DestroyObjectResponse,
-    restore_object_done RestoreObjectResponse,
-    get_object_done GetObjectResponse,
+    create_object_response CreateObjectResponse,
+    register_object_response RegisterObjectResponse,
+    update_object_response UpdateObjectResponse,
+    activate_object_response ActivateObjectResponse,
+    revoke_object_response RevokeObjectResponse,
+    destroy_object_response DestroyObjectResponse,
+    restore_object_response RestoreObjectResponse,
+    get_object_response GetObjectResponse,
 }
 
-pub(super) fn parent(name: &str) -> Parsed<Segment> {
-    named("parent", name.strip_prefix("tenants/").ok_or(wanted("a parent as tenants/{tenant}"))?)
+pub(super) fn parse_parent_tenant(name: &str) -> ConvertResult<Segment> {
+    parse_name("parent", name.strip_prefix("tenants/").ok_or(bad_request("a parent as tenants/{tenant}"))?)
 }
 
-fn new_object(object: Option<v1::Object>) -> Parsed<NewObject> {
+fn parse_new_object(object: Option<v1::Object>) -> ConvertResult<NewObject> {
     let object = object.ok_or(bad_field("object", "is missing"))?;
     // The other kinds need a format, which only KMIP can name.
     let Some(kind @ (ObjectKind::SymmetricKey | ObjectKind::SecretData | ObjectKind::Opaque)) =
@@ -164,21 +196,21 @@ fn new_object(object: Option<v1::Object>) -> Parsed<NewObject> {
         return Err(bad_field("object.state", "must be pre-active or active"));
     }
     Ok(NewObject {
-        spec: ObjectSpec::raw(kind, object.algorithm, object.length_bits, object.usage_mask),
+        spec: ObjectSpec::new_raw(kind, object.algorithm, object.length_bits, object.usage_mask),
         active: object.state() == v1::ObjectState::Active,
-        metadata: metadata(object.names, object.attributes)?,
+        metadata: parse_object_metadata(object.names, object.attributes)?,
     })
 }
 
-fn metadata(names: Vec<String>, attributes: Vec<v1::ObjectAttribute>) -> Parsed<ObjectMetadata> {
+fn parse_object_metadata(names: Vec<String>, attributes: Vec<v1::ObjectAttribute>) -> ConvertResult<ObjectMetadata> {
     let attributes =
         attributes.into_iter().map(|one| ObjectAttribute { name: one.name, value: one.value.into() }).collect();
     let metadata = ObjectMetadata { names, attributes };
-    metadata.check()?;
+    metadata.validate()?;
     Ok(metadata)
 }
 
-fn cipher_input(mode: v1::CipherMode, fields: [Bytes; 3]) -> Parsed<CipherInput> {
+fn parse_cipher_input(mode: v1::CipherMode, fields: [Bytes; 3]) -> ConvertResult<CipherInput> {
     let mode = match mode {
         v1::CipherMode::Unspecified => return Err(bad_field("mode", "must be GCM or CBC")),
         v1::CipherMode::Gcm => CipherMode::Gcm,
@@ -186,10 +218,10 @@ fn cipher_input(mode: v1::CipherMode, fields: [Bytes; 3]) -> Parsed<CipherInput>
         v1::CipherMode::Cbc => CipherMode::Cbc,
     };
     let [iv, associated_data, data] = fields.map(Vec::from);
-    Ok(CipherInput { mode, iv, associated_data, data: SecretBytes::take(data) })
+    Ok(CipherInput { mode, iv, associated_data, data: SecretBytes::from_vec(data) })
 }
 
-fn object_out(object: ObjectRecord) -> v1::Object {
+fn object_to_proto(object: ObjectRecord) -> v1::Object {
     let attribute = |one: ObjectAttribute| v1::ObjectAttribute { name: one.name, value: one.value.into() };
     v1::Object {
         name: object.path.to_string(),
@@ -200,7 +232,7 @@ fn object_out(object: ObjectRecord) -> v1::Object {
         usage_mask: object.spec.usage,
         names: object.metadata.names,
         attributes: object.metadata.attributes.into_iter().map(attribute).collect(),
-        create_time: Some(timestamp(object.created)),
-        update_time: Some(timestamp(object.updated)),
+        create_time: Some(timestamp_to_proto(object.created)),
+        update_time: Some(timestamp_to_proto(object.updated)),
     }
 }

@@ -1,53 +1,57 @@
 //! Resharing: new shares, and the custodians' consent to them.
 
-use super::seal::{custodian, roll, share};
-use super::{Parsed, array, named, proof_out, stamp, wanted};
-use crate::unsealer::{Agreed, NewShares, OnTheirWay, WordOnShares};
+use super::seal::{parse_custodian_keys, share_file_to_proto, signers_to_proto};
+use super::{ConvertResult, bad_request, parse_array, parse_name, proof_to_proto, take_idempotency_key};
+use crate::unsealer::{NewShares, PendingReshare, ReshareConsent, ReshareProgress};
 use claviger_core::codec::Canonical;
 use claviger_core::custody::consent;
-use claviger_core::custody::resharing::Underway;
+use claviger_core::custody::resharing::PendingResharing;
 use claviger_core::decide::{AgreeRequest, ReshareRequest, UnprovenSharesRequest};
 use claviger_core::error::InvalidRequest;
 use claviger_core::member_list::HOLDERS_MAX;
 use claviger_core::name::{Digest, Signature};
 use claviger_proto::v1;
 
-pub(in crate::api) fn begin_resharing(req: v1::BeginResharingRequest) -> Parsed<ReshareRequest> {
+pub(in crate::api) fn parse_begin_resharing(req: v1::BeginResharingRequest) -> ConvertResult<ReshareRequest> {
     if req.custodians.len() > HOLDERS_MAX {
         return Err(InvalidRequest::TooManyInRequest("custodians: 64 at most").into());
     }
     Ok(ReshareRequest {
-        threshold: req.threshold.try_into().map_err(|_| wanted("a threshold of at most 64"))?,
-        custodians: req.custodians.into_iter().map(custodian).collect::<Parsed<_>>()?,
-        few_spares: req.few_spares,
+        threshold: req.threshold.try_into().map_err(|_| bad_request("a threshold of at most 64"))?,
+        custodians: req.custodians.into_iter().map(parse_custodian_keys).collect::<ConvertResult<_>>()?,
+        allow_few_spares: req.few_spares,
     })
 }
 
-pub(in crate::api) fn begin_resharing_done((dealt, revision): (NewShares, u64)) -> v1::BeginResharingResponse {
+pub(in crate::api) fn begin_resharing_response((new_shares, revision): (NewShares, u64)) -> v1::BeginResharingResponse {
     v1::BeginResharingResponse {
-        resharing: Some(resharing_out(&dealt.underway, false)),
-        shares: dealt.shares.into_iter().map(share).collect(),
+        resharing: Some(resharing_to_proto(&new_shares.underway, false)),
+        shares: new_shares.shares.into_iter().map(share_file_to_proto).collect(),
         revision,
     }
 }
 
-pub(in crate::api) fn get_resharing(_: v1::GetResharingRequest) -> Parsed<()> {
+pub(in crate::api) fn parse_get_resharing(_: v1::GetResharingRequest) -> ConvertResult<()> {
     Ok(())
 }
 
-pub(in crate::api) fn get_resharing_done(OnTheirWay { underway, proof }: OnTheirWay) -> v1::GetResharingResponse {
+pub(in crate::api) fn get_resharing_response(
+    PendingReshare { underway, proof }: PendingReshare,
+) -> v1::GetResharingResponse {
     v1::GetResharingResponse {
-        resharing: Some(resharing_out(&underway, false)),
+        resharing: Some(resharing_to_proto(&underway, false)),
         custodians: underway.signed.custodians.to_bytes().into(),
-        proof: Some(proof_out(&proof)),
+        proof: Some(proof_to_proto(&proof)),
     }
 }
 
-pub(in crate::api) fn consent_to_resharing(mut req: v1::ConsentToResharingRequest) -> Parsed<WordOnShares> {
-    let resharing = Digest(array(&req.resharing, "the digest of new shares, of 32 bytes")?);
+pub(in crate::api) fn parse_consent_to_resharing(
+    mut req: v1::ConsentToResharingRequest,
+) -> ConvertResult<ReshareConsent> {
+    let resharing = Digest(parse_array(&req.resharing, "the digest of new shares, of 32 bytes")?);
     let signs = req.proof.is_some() || req.consent.is_some();
     if signs != req.unproven.is_empty() {
-        return Err(wanted(
+        return Err(bad_request(
             "a signature by the new share, by the old one, or both; or the names of holders who cannot sign",
         ));
     }
@@ -55,35 +59,39 @@ pub(in crate::api) fn consent_to_resharing(mut req: v1::ConsentToResharingReques
         return Err(InvalidRequest::TooManyInRequest("custodians: 64 at most").into());
     }
     if !signs {
-        let request = stamp(&mut req, |req| &mut req.request_id)?;
-        let unproven = req.unproven.iter().map(|name| named("unproven", name)).collect::<Parsed<_>>()?;
-        return Ok(WordOnShares::Administrator(UnprovenSharesRequest { resharing, unproven }, request));
+        let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+        let unproven = req.unproven.iter().map(|name| parse_name("unproven", name)).collect::<ConvertResult<_>>()?;
+        return Ok(ReshareConsent::Administrator(UnprovenSharesRequest { resharing, unproven }, idempotency_key));
     }
-    Ok(WordOnShares::Holder(AgreeRequest {
+    Ok(ReshareConsent::Holder(AgreeRequest {
         resharing,
-        proven: req.proof.map(signature).transpose()?,
-        consent: req.consent.map(signature).transpose()?,
+        proven: req.proof.map(parse_share_signature).transpose()?,
+        consent: req.consent.map(parse_share_signature).transpose()?,
     }))
 }
 
-pub(super) fn signature(given: v1::ShareSignature) -> Parsed<consent::Consent> {
+pub(super) fn parse_share_signature(given: v1::ShareSignature) -> ConvertResult<consent::Consent> {
     Ok(consent::Consent {
-        index: given.index.try_into().map_err(|_| wanted("an index of at most 64"))?,
-        signature: Signature(array(&given.signature, "a signature of 64 bytes")?),
-        own: Signature(array(&given.own_signature, "a signature of 64 bytes by the custodian's own key")?),
+        index: given.index.try_into().map_err(|_| bad_request("an index of at most 64"))?,
+        signature: Signature(parse_array(&given.signature, "a signature of 64 bytes")?),
+        own_key_signature: Signature(parse_array(
+            &given.own_signature,
+            "a signature of 64 bytes by the custodian's own key",
+        )?),
     })
 }
 
-pub(in crate::api) fn consent_to_resharing_done(
-    (agreed, revision): (Option<Agreed>, u64),
+pub(in crate::api) fn consent_to_resharing_response(
+    (agreed, revision): (Option<ReshareProgress>, u64),
 ) -> v1::ConsentToResharingResponse {
     let finished = || v1::Resharing { done: true, ..Default::default() };
-    let resharing = agreed.map_or_else(finished, |agreed| resharing_out(&agreed.underway, agreed.done));
+    let resharing = agreed.map_or_else(finished, |agreed| resharing_to_proto(&agreed.underway, agreed.done));
     v1::ConsentToResharingResponse { resharing: Some(resharing), revision }
 }
 
-fn resharing_out(underway: &Underway, done: bool) -> v1::Resharing {
-    let ((proven, unproven), (agreed, missing)) = (roll(underway.holders()), roll(underway.agreed()));
+fn resharing_to_proto(underway: &PendingResharing, done: bool) -> v1::Resharing {
+    let ((proven, unproven), (agreed, missing)) =
+        (signers_to_proto(underway.proof_tally()), signers_to_proto(underway.consent_tally()));
     v1::Resharing {
         resharing: underway.resharing().to_bytes().into(),
         proven,

@@ -1,31 +1,33 @@
 //! Roles and denied certificates.
 
-use super::{Parsed, array, named, rows, stamp, timestamp, wanted};
-use crate::service::{DeleteRoleRequest, RequestStamp, RoleAt, RolePage, SetRoleRequest};
+use super::{
+    ConvertResult, bad_request, parse_array, parse_name, parse_page_size, take_idempotency_key, timestamp_to_proto,
+};
+use crate::service::{DeleteRoleRequest, OptionalIdempotencyKey, RolePage, RoleWithRevision, SetRoleRequest};
 use claviger_core::audit::subject;
 use claviger_core::codec::Canonical;
-use claviger_core::decide::{Role, RoleCursor};
+use claviger_core::decide::{CallerRoles, RoleCursor};
 use claviger_core::error::InvalidRequest;
 use claviger_core::name::{Identity, KeyHash, KeyName};
-use claviger_core::policy::{DeniedRecord, GRANTS_MAX, KeyGrant, RoleKind, RoleSet, Use, UseSet};
+use claviger_core::policy::{DeniedRecord, GRANTS_MAX, GrantUse, KeyGrant, RoleKind, RoleSet, UseSet};
 use claviger_proto::v1;
 
-pub(in crate::api) fn set_role(mut req: v1::SetRoleRequest) -> Parsed<SetRoleRequest> {
-    let request = stamp(&mut req, |req| &mut req.request_id)?;
-    let role = req.role.ok_or(wanted("a role"))?;
+pub(in crate::api) fn parse_set_role(mut req: v1::SetRoleRequest) -> ConvertResult<SetRoleRequest> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    let role = req.role.ok_or(bad_request("a role"))?;
     if role.keys.len() > GRANTS_MAX {
         return Err(InvalidRequest::TooManyInRequest("keys: 256 at most").into());
     }
-    let kinds = role.kinds.iter().map(|number| kind(*number)).collect::<Parsed<RoleSet>>()?;
-    let grants = role.keys.iter().map(grant).collect::<Parsed<_>>()?;
-    let role = Role { identity: named("role.identity", &role.identity)?, kinds, grants };
-    Ok(SetRoleRequest { role, expected: req.expected_revision, request })
+    let kinds = role.kinds.iter().map(|number| parse_role_kind(*number)).collect::<ConvertResult<RoleSet>>()?;
+    let grants = role.keys.iter().map(parse_key_grant).collect::<ConvertResult<_>>()?;
+    let role = CallerRoles { identity: parse_name("role.identity", &role.identity)?, kinds, grants };
+    Ok(SetRoleRequest { role, expected: req.expected_revision, idempotency_key })
 }
 
 /// Converts the number itself: the generated accessor of the list skips unknown numbers.
-fn kind(number: i32) -> Parsed<RoleKind> {
+fn parse_role_kind(number: i32) -> ConvertResult<RoleKind> {
     match v1::RoleKind::try_from(number) {
-        Err(_) | Ok(v1::RoleKind::Unspecified) => Err(wanted("a known role")),
+        Err(_) | Ok(v1::RoleKind::Unspecified) => Err(bad_request("a known role")),
         Ok(v1::RoleKind::Administrator) => Ok(RoleKind::Administrator),
         Ok(v1::RoleKind::Operator) => Ok(RoleKind::Operator),
         Ok(v1::RoleKind::Custodian) => Ok(RoleKind::Custodian),
@@ -34,37 +36,37 @@ fn kind(number: i32) -> Parsed<RoleKind> {
     }
 }
 
-fn grant(grant: &v1::KeyGrant) -> Parsed<KeyGrant> {
-    let asked = [
-        (Use::Encrypt, grant.encrypt),
-        (Use::Decrypt, grant.decrypt),
-        (Use::Sign, grant.sign),
-        (Use::Verify, grant.verify),
-        (Use::Manage, grant.manage),
-        (Use::CreateObjects, grant.create_objects),
-        (Use::UseObjects, grant.use_objects),
-        (Use::ExportObjects, grant.export_objects),
-        (Use::DestroyObjects, grant.destroy_objects),
+fn parse_key_grant(grant: &v1::KeyGrant) -> ConvertResult<KeyGrant> {
+    let flags = [
+        (GrantUse::Encrypt, grant.encrypt),
+        (GrantUse::Decrypt, grant.decrypt),
+        (GrantUse::Sign, grant.sign),
+        (GrantUse::Verify, grant.verify),
+        (GrantUse::Manage, grant.manage),
+        (GrantUse::CreateObjects, grant.create_objects),
+        (GrantUse::UseObjects, grant.use_objects),
+        (GrantUse::ExportObjects, grant.export_objects),
+        (GrantUse::DestroyObjects, grant.destroy_objects),
     ];
-    let uses: UseSet = asked.into_iter().filter_map(|(usage, is_asked)| is_asked.then_some(usage)).collect();
+    let uses: UseSet = flags.into_iter().filter_map(|(usage, is_set)| is_set.then_some(usage)).collect();
     if uses.is_empty() {
-        return Err(wanted("at least one right for every key"));
+        return Err(bad_request("at least one right for every key"));
     }
     let objects = grant.key.strip_suffix("/objects/*");
     if uses.iter().any(|usage| usage.is_for_objects() != objects.is_some()) {
-        return Err(wanted(
+        return Err(bad_request(
             "create, use, export and destroy for tenants/{tenant}/objects/*, and the other rights for keys",
         ));
     }
     if let Some(tenant) = objects.or(grant.key.strip_suffix("/keys/*")) {
-        let tenant = tenant.strip_prefix("tenants/").ok_or(wanted("tenants/{tenant}/keys/{key}, or /keys/*"))?;
-        return Ok(KeyGrant { tenant: named("role.keys.key", tenant)?, key: None, uses });
+        let tenant = tenant.strip_prefix("tenants/").ok_or(bad_request("tenants/{tenant}/keys/{key}, or /keys/*"))?;
+        return Ok(KeyGrant { tenant: parse_name("role.keys.key", tenant)?, key: None, uses });
     }
-    let name: KeyName = named("role.keys.key", &grant.key)?;
+    let name: KeyName = parse_name("role.keys.key", &grant.key)?;
     Ok(KeyGrant { tenant: name.tenant, key: Some(name.key), uses })
 }
 
-fn role_out((role, revision): RoleAt) -> v1::Role {
+fn role_to_proto((role, revision): RoleWithRevision) -> v1::Role {
     let kind = |kind: RoleKind| -> i32 {
         match kind {
             RoleKind::Administrator => v1::RoleKind::Administrator,
@@ -76,16 +78,16 @@ fn role_out((role, revision): RoleAt) -> v1::Role {
         .into()
     };
     let grant = |grant: &KeyGrant| v1::KeyGrant {
-        key: subject::granted(grant),
-        encrypt: grant.allows(Use::Encrypt),
-        decrypt: grant.allows(Use::Decrypt),
-        sign: grant.allows(Use::Sign),
-        verify: grant.allows(Use::Verify),
-        manage: grant.allows(Use::Manage),
-        create_objects: grant.allows(Use::CreateObjects),
-        use_objects: grant.allows(Use::UseObjects),
-        export_objects: grant.allows(Use::ExportObjects),
-        destroy_objects: grant.allows(Use::DestroyObjects),
+        key: subject::for_grant_scope(grant),
+        encrypt: grant.allows(GrantUse::Encrypt),
+        decrypt: grant.allows(GrantUse::Decrypt),
+        sign: grant.allows(GrantUse::Sign),
+        verify: grant.allows(GrantUse::Verify),
+        manage: grant.allows(GrantUse::Manage),
+        create_objects: grant.allows(GrantUse::CreateObjects),
+        use_objects: grant.allows(GrantUse::UseObjects),
+        export_objects: grant.allows(GrantUse::ExportObjects),
+        destroy_objects: grant.allows(GrantUse::DestroyObjects),
     };
     v1::Role {
         identity: role.identity.to_string(),
@@ -95,78 +97,86 @@ fn role_out((role, revision): RoleAt) -> v1::Role {
     }
 }
 
-pub(in crate::api) fn set_role_done(role: RoleAt) -> v1::SetRoleResponse {
-    v1::SetRoleResponse { revision: role.1, role: Some(role_out(role)) }
+pub(in crate::api) fn set_role_response(role: RoleWithRevision) -> v1::SetRoleResponse {
+    v1::SetRoleResponse { revision: role.1, role: Some(role_to_proto(role)) }
 }
 
-pub(in crate::api) fn get_role(req: v1::GetRoleRequest) -> Parsed<Identity> {
-    named("identity", &req.identity)
+pub(in crate::api) fn parse_get_role(req: v1::GetRoleRequest) -> ConvertResult<Identity> {
+    parse_name("identity", &req.identity)
 }
 
-pub(in crate::api) fn get_role_done((role, revision): (RoleAt, u64)) -> v1::GetRoleResponse {
-    v1::GetRoleResponse { role: Some(role_out(role)), revision }
+pub(in crate::api) fn get_role_response((role, revision): (RoleWithRevision, u64)) -> v1::GetRoleResponse {
+    v1::GetRoleResponse { role: Some(role_to_proto(role)), revision }
 }
 
-pub(in crate::api) fn list_roles(req: v1::ListRolesRequest) -> Parsed<(usize, Option<RoleCursor>)> {
+pub(in crate::api) fn parse_list_roles(req: v1::ListRolesRequest) -> ConvertResult<(usize, Option<RoleCursor>)> {
     let after = match req.page_token.is_empty() {
         true => None,
         false => {
             let cursor = RoleCursor::from_bytes(&req.page_token);
-            Some(cursor.map_err(|_| wanted("the page token that the page before gave"))?)
+            Some(cursor.map_err(|_| bad_request("the page token that the page before gave"))?)
         }
     };
-    Ok((rows(req.page_size)?, after))
+    Ok((parse_page_size(req.page_size)?, after))
 }
 
-pub(in crate::api) fn list_roles_done(page: RolePage) -> v1::ListRolesResponse {
+pub(in crate::api) fn list_roles_response(page: RolePage) -> v1::ListRolesResponse {
     v1::ListRolesResponse {
-        roles: page.roles.into_iter().map(role_out).collect(),
+        roles: page.roles.into_iter().map(role_to_proto).collect(),
         next_page_token: page.next.map_or_else(Vec::new, |n| n.to_bytes()).into(),
-        revision: page.sequence,
+        revision: page.revision,
     }
 }
 
-pub(in crate::api) fn delete_role(mut req: v1::DeleteRoleRequest) -> Parsed<DeleteRoleRequest> {
-    let request = stamp(&mut req, |req| &mut req.request_id)?;
-    Ok(DeleteRoleRequest { identity: named("identity", &req.identity)?, expected: req.expected_revision, request })
+pub(in crate::api) fn parse_delete_role(mut req: v1::DeleteRoleRequest) -> ConvertResult<DeleteRoleRequest> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok(DeleteRoleRequest {
+        identity: parse_name("identity", &req.identity)?,
+        expected: req.expected_revision,
+        idempotency_key,
+    })
 }
 
-pub(in crate::api) fn delete_role_done(revision: u64) -> v1::DeleteRoleResponse {
+pub(in crate::api) fn delete_role_response(revision: u64) -> v1::DeleteRoleResponse {
     v1::DeleteRoleResponse { revision }
 }
 
-fn key_hash(bytes: &[u8]) -> Parsed<KeyHash> {
-    Ok(KeyHash(array(bytes, "a key hash of 32 bytes")?))
+fn parse_key_hash(bytes: &[u8]) -> ConvertResult<KeyHash> {
+    Ok(KeyHash(parse_array(bytes, "a key hash of 32 bytes")?))
 }
 
-pub(in crate::api) fn deny_certificate(mut req: v1::DenyCertificateRequest) -> Parsed<(KeyHash, RequestStamp)> {
-    Ok((key_hash(&req.key_hash)?, stamp(&mut req, |req| &mut req.request_id)?))
+pub(in crate::api) fn parse_deny_certificate(
+    mut req: v1::DenyCertificateRequest,
+) -> ConvertResult<(KeyHash, OptionalIdempotencyKey)> {
+    Ok((parse_key_hash(&req.key_hash)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn deny_certificate_done(revision: u64) -> v1::DenyCertificateResponse {
+pub(in crate::api) fn deny_certificate_response(revision: u64) -> v1::DenyCertificateResponse {
     v1::DenyCertificateResponse { revision }
 }
 
-pub(in crate::api) fn allow_certificate(mut req: v1::AllowCertificateRequest) -> Parsed<(KeyHash, RequestStamp)> {
-    Ok((key_hash(&req.key_hash)?, stamp(&mut req, |req| &mut req.request_id)?))
+pub(in crate::api) fn parse_allow_certificate(
+    mut req: v1::AllowCertificateRequest,
+) -> ConvertResult<(KeyHash, OptionalIdempotencyKey)> {
+    Ok((parse_key_hash(&req.key_hash)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn allow_certificate_done(revision: u64) -> v1::AllowCertificateResponse {
+pub(in crate::api) fn allow_certificate_response(revision: u64) -> v1::AllowCertificateResponse {
     v1::AllowCertificateResponse { revision }
 }
 
-pub(in crate::api) fn list_denied_certificates(_: v1::ListDeniedCertificatesRequest) -> Parsed<()> {
+pub(in crate::api) fn parse_list_denied_certificates(_: v1::ListDeniedCertificatesRequest) -> ConvertResult<()> {
     Ok(())
 }
 
-pub(in crate::api) fn list_denied_certificates_done(
+pub(in crate::api) fn list_denied_certificates_response(
     (denied, revision): (Vec<DeniedRecord>, u64),
 ) -> v1::ListDeniedCertificatesResponse {
     let key_hashes = denied.iter().map(|one| one.key_hash.0.to_vec().into()).collect();
     let certificate = |one: &DeniedRecord| v1::DeniedCertificate {
         key_hash: one.key_hash.0.to_vec().into(),
-        denied_by: one.by.to_string(),
-        deny_time: Some(timestamp(one.since)),
+        denied_by: one.denied_by.to_string(),
+        deny_time: Some(timestamp_to_proto(one.since)),
     };
     v1::ListDeniedCertificatesResponse { key_hashes, revision, certificates: denied.iter().map(certificate).collect() }
 }
@@ -176,16 +186,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_a_kind_of_role_that_nobody_knows() {
-        let asked = |kinds: &[i32]| {
+    fn refuses_an_unknown_role_kind() {
+        let parse_kinds = |kinds: &[i32]| {
             let identity = "spiffe://acme.example/claviger/operator/ann".to_owned();
             let role = Some(v1::Role { identity, kinds: kinds.to_vec(), ..Default::default() });
-            set_role(v1::SetRoleRequest { role, ..Default::default() }).map(|req| req.role.kinds.iter().count())
+            parse_set_role(v1::SetRoleRequest { role, ..Default::default() }).map(|req| req.role.kinds.iter().count())
         };
         let (operator, auditor) = (v1::RoleKind::Operator.into(), v1::RoleKind::Auditor.into());
-        assert_eq!(asked(&[operator, auditor]).ok(), Some(2));
+        assert_eq!(parse_kinds(&[operator, auditor]).ok(), Some(2));
         for unknown in [0, 99, -1] {
-            assert!(asked(&[operator, unknown]).is_err(), "{unknown}");
+            assert!(parse_kinds(&[operator, unknown]).is_err(), "{unknown}");
         }
     }
 }

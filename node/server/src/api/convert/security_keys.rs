@@ -1,46 +1,51 @@
 //! The security keys of administrators.
 
-use super::{Parsed, bad_field, named, stamp, timestamp};
-use crate::service::RequestStamp;
+use super::{ConvertResult, bad_field, parse_name, take_idempotency_key, timestamp_to_proto};
+use crate::service::OptionalIdempotencyKey;
 use claviger_core::name::Identity;
 use claviger_core::security_key::{SecurityKey, SecurityKeys, SshPublicKey};
 use claviger_proto::v1;
 
-pub(in crate::api) fn list_security_keys_done((record, revision): (SecurityKeys, u64)) -> v1::ListSecurityKeysResponse {
-    let key_out = |key: &SecurityKey| v1::SecurityKey {
+pub(in crate::api) fn list_security_keys_response(
+    (record, revision): (SecurityKeys, u64),
+) -> v1::ListSecurityKeysResponse {
+    let key_to_proto = |key: &SecurityKey| v1::SecurityKey {
         identity: key.holder.to_string(),
         public_key: key.public.to_string(),
         fingerprint: key.public.fingerprint(),
         added_by: key.added_by.to_string(),
-        add_time: Some(timestamp(key.added)),
+        add_time: Some(timestamp_to_proto(key.added)),
     };
-    let keys = record.keys.iter().map(key_out).collect();
-    v1::ListSecurityKeysResponse { keys, required_time: record.required.map(timestamp), revision }
+    let keys = record.keys.iter().map(key_to_proto).collect();
+    v1::ListSecurityKeysResponse { keys, required_time: record.required.map(timestamp_to_proto), revision }
 }
 
-pub(in crate::api) fn add_security_key(
+pub(in crate::api) fn parse_add_security_key(
     mut req: v1::AddSecurityKeyRequest,
-) -> Parsed<(Identity, SshPublicKey, RequestStamp)> {
-    let request = stamp(&mut req, |req| &mut req.request_id)?;
-    Ok((named("identity", &req.identity)?, named("public_key", &req.public_key)?, request))
+) -> ConvertResult<(Identity, SshPublicKey, OptionalIdempotencyKey)> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok((parse_name("identity", &req.identity)?, parse_name("public_key", &req.public_key)?, idempotency_key))
 }
 
-pub(in crate::api) fn remove_security_key(
+pub(in crate::api) fn parse_remove_security_key(
     mut req: v1::RemoveSecurityKeyRequest,
-) -> Parsed<(Identity, String, RequestStamp)> {
-    let request = stamp(&mut req, |req| &mut req.request_id)?;
-    Ok((named("identity", &req.identity)?, req.fingerprint, request))
+) -> ConvertResult<(Identity, String, OptionalIdempotencyKey)> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok((parse_name("identity", &req.identity)?, req.fingerprint, idempotency_key))
 }
 
-pub(in crate::api) fn replace_security_keys(
+pub(in crate::api) fn parse_replace_security_keys(
     mut req: v1::ReplaceSecurityKeysRequest,
-) -> Parsed<(Identity, SshPublicKey, RequestStamp)> {
-    let request = stamp(&mut req, |req| &mut req.request_id)?;
-    Ok((named("identity", &req.identity)?, named("public_key", &req.public_key)?, request))
+) -> ConvertResult<(Identity, SshPublicKey, OptionalIdempotencyKey)> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok((parse_name("identity", &req.identity)?, parse_name("public_key", &req.public_key)?, idempotency_key))
 }
 
-pub(in crate::api) fn set_security_key_policy(
+pub(in crate::api) fn parse_set_security_key_policy(
     mut req: v1::SetSecurityKeyPolicyRequest,
-) -> Parsed<(bool, RequestStamp)> {
-    Ok((req.required.ok_or(bad_field("required", "must be set"))?, stamp(&mut req, |req| &mut req.request_id)?))
+) -> ConvertResult<(bool, OptionalIdempotencyKey)> {
+    Ok((
+        req.required.ok_or(bad_field("required", "must be set"))?,
+        take_idempotency_key(&mut req, |req| &mut req.request_id)?,
+    ))
 }

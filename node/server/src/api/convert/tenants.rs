@@ -1,20 +1,23 @@
 //! The policies of tenants.
 
-use super::{Parsed, array, bad_field, duration, milliseconds, named, read, stamp};
-use crate::service::{ReadOptions, RequestStamp, TenantAt};
+use super::{
+    ConvertResult, bad_field, duration_to_proto, parse_array, parse_duration_ms, parse_name, parse_read_options,
+    take_idempotency_key,
+};
+use crate::service::{OptionalIdempotencyKey, ReadOptions, TenantWithRevision};
 use claviger_core::decide::UpdateTenantRequest;
 use claviger_core::name::Segment;
 use claviger_core::record::TenantTag;
 use claviger_proto::v1;
 
-pub(in crate::api) fn list_tenants(req: v1::ListTenantsRequest) -> Parsed<TenantTag> {
+pub(in crate::api) fn parse_list_tenants(req: v1::ListTenantsRequest) -> ConvertResult<TenantTag> {
     match req.page_token.is_empty() {
         true => Ok(TenantTag::default()),
-        false => array(&req.page_token, "the page token that the page before gave").map(TenantTag),
+        false => parse_array(&req.page_token, "the page token that the page before gave").map(TenantTag),
     }
 }
 
-pub(in crate::api) fn list_tenants_done(
+pub(in crate::api) fn list_tenants_response(
     (names, next, revision): (Vec<Segment>, Option<TenantTag>, u64),
 ) -> v1::ListTenantsResponse {
     let names = names.iter().map(|tenant| format!("tenants/{tenant}")).collect();
@@ -25,46 +28,52 @@ pub(in crate::api) fn list_tenants_done(
     }
 }
 
-pub(in crate::api) fn get_tenant(req: v1::GetTenantRequest) -> Parsed<(Segment, ReadOptions)> {
-    Ok((tenant(&req.name)?, read(req.read)))
+pub(in crate::api) fn parse_get_tenant(req: v1::GetTenantRequest) -> ConvertResult<(Segment, ReadOptions)> {
+    Ok((parse_tenant_name(&req.name)?, parse_read_options(req.read)))
 }
 
-pub(in crate::api) fn get_tenant_done(tenant: TenantAt) -> v1::GetTenantResponse {
-    v1::GetTenantResponse { revision: tenant.2, tenant: Some(tenant_out(tenant)) }
+pub(in crate::api) fn get_tenant_response(tenant: TenantWithRevision) -> v1::GetTenantResponse {
+    v1::GetTenantResponse { revision: tenant.2, tenant: Some(tenant_to_proto(tenant)) }
 }
 
-pub(in crate::api) fn update_tenant(
+pub(in crate::api) fn parse_update_tenant(
     mut req: v1::UpdateTenantRequest,
-) -> Parsed<(Segment, UpdateTenantRequest, RequestStamp)> {
+) -> ConvertResult<(Segment, UpdateTenantRequest, OptionalIdempotencyKey)> {
     let change = UpdateTenantRequest {
-        rotation_period_ms: milliseconds("rotation_period", req.rotation_period)?,
-        destroy_wait_ms: milliseconds("destroy_scheduled_duration", req.destroy_scheduled_duration)?,
+        rotation_period_ms: parse_duration_ms("rotation_period", req.rotation_period)?,
+        destroy_wait_ms: parse_duration_ms("destroy_scheduled_duration", req.destroy_scheduled_duration)?,
         keys_max: req.keys_max,
     };
-    Ok((tenant(&req.name)?, change, stamp(&mut req, |req| &mut req.request_id)?))
+    Ok((parse_tenant_name(&req.name)?, change, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 
-pub(in crate::api) fn update_tenant_done(tenant: TenantAt) -> v1::UpdateTenantResponse {
-    v1::UpdateTenantResponse { revision: tenant.2, tenant: Some(tenant_out(tenant)) }
+pub(in crate::api) fn update_tenant_response(tenant: TenantWithRevision) -> v1::UpdateTenantResponse {
+    v1::UpdateTenantResponse { revision: tenant.2, tenant: Some(tenant_to_proto(tenant)) }
 }
 
-pub(in crate::api) fn set_object_quota(mut req: v1::SetObjectQuotaRequest) -> Parsed<(Segment, u32, RequestStamp)> {
-    Ok((super::objects::parent(&req.parent)?, req.objects_max, stamp(&mut req, |req| &mut req.request_id)?))
+pub(in crate::api) fn parse_set_object_quota(
+    mut req: v1::SetObjectQuotaRequest,
+) -> ConvertResult<(Segment, u32, OptionalIdempotencyKey)> {
+    Ok((
+        super::objects::parse_parent_tenant(&req.parent)?,
+        req.objects_max,
+        take_idempotency_key(&mut req, |req| &mut req.request_id)?,
+    ))
 }
 
-pub(in crate::api) fn set_object_quota_done(tenant: TenantAt) -> v1::SetObjectQuotaResponse {
-    v1::SetObjectQuotaResponse { revision: tenant.2, tenant: Some(tenant_out(tenant)) }
+pub(in crate::api) fn set_object_quota_response(tenant: TenantWithRevision) -> v1::SetObjectQuotaResponse {
+    v1::SetObjectQuotaResponse { revision: tenant.2, tenant: Some(tenant_to_proto(tenant)) }
 }
 
-fn tenant(name: &str) -> Parsed<Segment> {
-    named("name", name.strip_prefix("tenants/").ok_or(bad_field("name", "must have the form tenants/{tenant}"))?)
+fn parse_tenant_name(name: &str) -> ConvertResult<Segment> {
+    parse_name("name", name.strip_prefix("tenants/").ok_or(bad_field("name", "must have the form tenants/{tenant}"))?)
 }
 
-fn tenant_out((tenant, policy, _): TenantAt) -> v1::Tenant {
+fn tenant_to_proto((tenant, policy, _): TenantWithRevision) -> v1::Tenant {
     v1::Tenant {
         name: format!("tenants/{tenant}"),
-        rotation_period: duration(policy.rotation_period_ms),
-        destroy_scheduled_duration: duration(policy.destroy_wait_ms),
+        rotation_period: duration_to_proto(policy.rotation_period_ms),
+        destroy_scheduled_duration: duration_to_proto(policy.destroy_wait_ms),
         keys_max: policy.keys_max,
         keys: policy.keys,
         objects_max: policy.objects_max,

@@ -5,10 +5,10 @@ use claviger_proto::v1::cluster_client::ClusterClient;
 
 #[test]
 fn callers_without_a_role_see_nodes_but_not_their_hosts() {
-    simulate(async {
-        let test_node = TestNode::found().await;
-        let seen_by = async |guest: &Person| {
-            let req = guest.asks(v1::GetClusterStatusRequest {});
+    run_with_paused_clock(async {
+        let test_node = TestNode::start().await;
+        let seen_by = async |caller: &TestPerson| {
+            let req = caller.request(v1::GetClusterStatusRequest {});
             let status =
                 ClusterClient::new(test_node.node.routes()).get_cluster_status(req).await.unwrap().into_inner();
             status.nodes.into_iter().next().unwrap()
@@ -16,7 +16,7 @@ fn callers_without_a_role_see_nodes_but_not_their_hosts() {
         let (admin, app, stranger) = (
             seen_by(&test_node.admin).await,
             seen_by(&test_node.app).await,
-            seen_by(&Person::new("service/stranger")).await,
+            seen_by(&TestPerson::new("service/stranger")).await,
         );
         for whole in [&admin, &app] {
             assert!(whole.key_hash.len() == 32 && !whole.disk.is_empty(), "{whole:?}");

@@ -7,24 +7,25 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 
 #[test]
 fn a_denial_names_the_missing_right_whether_or_not_the_key_exists() {
-    simulate(async {
-        let test_node = TestNode::found().await;
+    run_with_paused_clock(async {
+        let test_node = TestNode::start().await;
         let (app, admin) = (&test_node.app, &test_node.admin);
-        let encrypts = async |who: &Person, name: &str| {
-            let denied = test_node.crypto().encrypt(who.asks(encrypt(name, b"m"))).await.unwrap_err();
-            denied.message().replace(&who.identity.to_string(), "WHO").replace(&key(name), "KEY")
+        let denial_message = async |who: &TestPerson, name: &str| {
+            let denied = test_node.crypto_client().encrypt(who.request(encrypt_request(name, b"m"))).await.unwrap_err();
+            denied.message().replace(&who.identity.to_string(), "WHO").replace(&key_name(name), "KEY")
         };
         let wanted = "denied: WHO may not call Encrypt for KEY: that needs the right `encrypt` to the key";
-        assert_eq!([encrypts(app, "secret").await, encrypts(app, "nowhere").await], [wanted; 2]);
-        assert_eq!(encrypts(admin, "a").await, format!("{wanted}, and an administrator cannot use keys"));
+        assert_eq!([denial_message(app, "secret").await, denial_message(app, "nowhere").await], [wanted; 2]);
+        assert_eq!(denial_message(admin, "a").await, format!("{wanted}, and an administrator cannot use keys"));
 
         let roles =
-            RolesClient::new(test_node.node.routes()).list_roles(app.asks(v1::ListRolesRequest::default())).await;
-        let denied = told(&roles.unwrap_err());
+            RolesClient::new(test_node.node.routes()).list_roles(app.request(v1::ListRolesRequest::default())).await;
+        let denied = format_status(&roles.unwrap_err());
         assert!(denied.ends_with("ListRoles: that needs the role `administrator` or `auditor`"), "{denied}");
 
-        let batch = v1::BatchEncryptRequest { requests: vec![encrypt("secret", b"m")], read: None };
-        let mut results = test_node.crypto().batch_encrypt(app.asks(batch)).await.unwrap().into_inner().results;
+        let batch = v1::BatchEncryptRequest { requests: vec![encrypt_request("secret", b"m")], read: None };
+        let mut results =
+            test_node.crypto_client().batch_encrypt(app.request(batch)).await.unwrap().into_inner().results;
         let Some(v1::batch_encrypt_result::Outcome::Error(item)) = results.remove(0).outcome else { panic!("allowed") };
         assert_eq!(item.message, "denied: this item needs the right `encrypt` to the key");
     });
@@ -32,16 +33,17 @@ fn a_denial_names_the_missing_right_whether_or_not_the_key_exists() {
 
 #[test]
 fn reflection_describes_the_details_of_errors() {
-    simulate(async {
-        let test_node = TestNode::found_with(|mut config| {
+    run_with_paused_clock(async {
+        let test_node = TestNode::start_with_config(|mut config| {
             config.reflection = true;
             config
         })
         .await;
         for symbol in ["google.rpc.ErrorInfo", "google.rpc.BadRequest", "grpc.health.v1.Health"] {
             let message_request = Some(MessageRequest::FileContainingSymbol(symbol.into()));
-            let asks = futures_util::stream::iter([ServerReflectionRequest { host: String::new(), message_request }]);
-            let answers = ServerReflectionClient::new(test_node.node.routes()).server_reflection_info(asks).await;
+            let requests =
+                futures_util::stream::iter([ServerReflectionRequest { host: String::new(), message_request }]);
+            let answers = ServerReflectionClient::new(test_node.node.routes()).server_reflection_info(requests).await;
             let answer = answers.unwrap().into_inner().message().await;
             assert!(matches!(answer, Ok(Some(_))), "{symbol}: {answer:?}");
         }

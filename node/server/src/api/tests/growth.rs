@@ -3,36 +3,33 @@
 use super::algorithms::call;
 use super::*;
 use claviger_core::decide::REQUEST_KEPT_MS;
-use claviger_core::record::{Collection, Table, TenantTag, View};
+use claviger_core::record::{Collection, RecordView, Table, TenantTag};
 
 /// More changes than two transactions can delete.
 const CHANGES: usize = 600;
 
 #[test]
 fn a_burst_of_changes_leaves_neither_audit_records_nor_requests() {
-    simulate(async {
-        let node = TestNode::found().await;
+    run_with_paused_clock(async {
+        let node = TestNode::start().await;
         let stored = |table| {
             node.node
                 .ledger()
                 .view()
-                .members(&Collection { table, tenant: TenantTag::default() }, None, 2 * CHANGES)
+                .scan_collection(&Collection { table, tenant: TenantTag::default() }, None, 2 * CHANGES)
                 .len()
         };
         let create = async |n: usize| {
             let request_id = (n as u128).to_be_bytes().to_vec().into();
-            call!(
-                node.admin,
-                KeysClient.create_key(CreateKeyRequest { name: key(&format!("k{n}")), request_id: request_id })
-            )
-            .unwrap()
+            call!(node.admin, KeysClient.create_key(CreateKeyRequest { name: key_name(&format!("k{n}")), request_id }))
+                .unwrap()
         };
         futures_util::future::join_all((1..=CHANGES).map(create)).await;
         runtime::sleep(Duration::from_secs(5)).await;
-        assert_eq!((stored(Table::Page), stored(Table::Request)), (0, CHANGES));
+        assert_eq!((stored(Table::AuditRecord), stored(Table::Request)), (0, CHANGES));
 
-        let tomorrow = node.node.ledger().revision().cluster_time.plus_ms(REQUEST_KEPT_MS);
-        node.node.ledger().move_time(tomorrow, Duration::from_secs(5)).await.unwrap().unwrap();
+        let tomorrow = node.node.ledger().applied_position().cluster_time.plus_ms(REQUEST_KEPT_MS);
+        node.node.ledger().advance_cluster_time(tomorrow, Duration::from_secs(5)).await.unwrap().unwrap();
         runtime::sleep(Duration::from_secs(62)).await;
         assert_eq!(stored(Table::Request), 0);
     });

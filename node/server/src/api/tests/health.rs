@@ -10,9 +10,9 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 #[test]
-fn every_service_of_an_open_node_is_said_to_serve() {
-    simulate(async {
-        let test_node = TestNode::found().await;
+fn open_node_reports_every_service_as_serving() {
+    run_with_paused_clock(async {
+        let test_node = TestNode::start().await;
         let set = FileDescriptorSet::decode(DESCRIPTOR_SET).unwrap();
         let ours = set.file.iter().filter(|file| file.package() == "claviger.v1");
         let services: Vec<_> =
@@ -20,9 +20,11 @@ fn every_service_of_an_open_node_is_said_to_serve() {
         assert!(services.len() > 6, "{services:?}");
         for service in services {
             let req = HealthCheckRequest { service: service.clone() };
-            let told =
-                HealthClient::new(test_node.node.routes()).check(req).await.map(|told| told.into_inner().status());
-            assert!(matches!(told, Ok(ServingStatus::Serving)), "{service}: {told:?}");
+            let response = HealthClient::new(test_node.node.routes())
+                .check(req)
+                .await
+                .map(|response| response.into_inner().status());
+            assert!(matches!(response, Ok(ServingStatus::Serving)), "{service}: {response:?}");
         }
     });
 }
@@ -34,28 +36,28 @@ async fn assert_health(cluster: &TestCluster, node: u64, expected: Result<(), Un
     let checked = client.check(req.clone()).await.unwrap().into_inner();
     let watched = client.watch(req).await.unwrap().into_inner().message().await.unwrap().unwrap();
     assert_eq!(
-        [checked, watched].map(|said| said.status() == ServingStatus::Serving),
+        [checked, watched].map(|response| response.status() == ServingStatus::Serving),
         [expected.is_ok(); 2],
         "node {node}"
     );
-    assert_eq!(cluster.status(node).await.health, expected, "node {node}");
+    assert_eq!(cluster.seal_status(node).await.health, expected, "node {node}");
     let metric = format!("\nclaviger_serving {}\n", u8::from(expected.is_ok()));
     assert!(cluster.node(node).metrics_text().contains(&metric), "node {node}");
 }
 
 #[test]
-fn health_follows_a_cut_off_node_without_any_call() {
-    simulate(async {
-        let cluster = TestCluster::founded().await;
-        crate::test_cluster::opens(&cluster, &cluster.node(1)).await.unwrap();
+fn health_tracks_partition_without_any_client_call() {
+    run_with_paused_clock(async {
+        let cluster = TestCluster::initialized().await;
+        crate::test_cluster::unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         for cut_off in [1, 2, 3] {
-            cluster.cut(&[cut_off]);
+            cluster.set_cut_off_nodes(&[cut_off]);
             runtime::sleep(Duration::from_secs(3)).await;
             for node in [1, 2, 3] {
                 let expected = if node == cut_off { Err(UnavailableReason::NoQuorum) } else { Ok(()) };
                 assert_health(&cluster, node, expected).await;
             }
-            cluster.cut(&[]);
+            cluster.set_cut_off_nodes(&[]);
             runtime::sleep(Duration::from_secs(2)).await;
             assert_health(&cluster, cut_off, Ok(())).await;
         }
@@ -64,12 +66,12 @@ fn health_follows_a_cut_off_node_without_any_call() {
 
 #[test]
 fn sealed_node_is_not_healthy() {
-    simulate(async {
-        let cluster = TestCluster::founded().await;
-        crate::test_cluster::opens(&cluster, &cluster.node(1)).await.unwrap();
+    run_with_paused_clock(async {
+        let cluster = TestCluster::initialized().await;
+        crate::test_cluster::unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         runtime::yield_now().await;
         assert_health(&cluster, 2, Ok(())).await;
-        cluster.seals_by_hand(2).await;
+        cluster.seal_node_manually(2).await;
         runtime::yield_now().await;
         assert_health(&cluster, 2, Err(UnavailableReason::Sealed)).await;
     });

@@ -1,22 +1,25 @@
 //! Tests that destroyed objects can be restored for a while, that tenants have object quotas, and that their clients
 //! are isolated.
 
-use super::algorithms::{call, outcome};
+use super::algorithms::{call, outcome_label};
 use super::*;
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::policy::Operation;
-use claviger_core::record::{RecordKey, View};
+use claviger_core::record::{RecordKey, RecordView};
 use claviger_proto::v1::objects_client::ObjectsClient;
 
 const ACME: &str = "tenants/acme";
 const WAIT: Duration = Duration::from_secs(60);
 
-async fn node_at(feature_level: FeatureLevel) -> TestNode {
-    let node =
-        TestNode::found_with(|config| NodeConfig { feature_level, period_min: Duration::from_secs(10), ..config })
-            .await;
+async fn node_with_feature_level(feature_level: FeatureLevel) -> TestNode {
+    let node = TestNode::start_with_config(|config| NodeConfig {
+        feature_level,
+        period_min: Duration::from_secs(10),
+        ..config
+    })
+    .await;
     let key = format!("{ACME}/objects/*");
-    node.grant(v1::KeyGrant {
+    node.set_app_grant(v1::KeyGrant {
         key,
         create_objects: true,
         export_objects: true,
@@ -34,21 +37,21 @@ async fn node_at(feature_level: FeatureLevel) -> TestNode {
 }
 
 impl TestNode {
-    async fn register(&self, name: &str) -> Result<String, Status> {
+    async fn register_object(&self, name: &str) -> Result<String, Status> {
         let object = Some(v1::Object {
             kind: v1::ObjectKind::SecretData.into(),
             names: vec![name.into()],
             ..Default::default()
         });
-        let made = call!(
+        let response = call!(
             self.app,
             ObjectsClient.register_object(RegisterObjectRequest {
                 parent: ACME.into(),
-                object: object,
+                object,
                 material: "secret".into()
             })
         );
-        Ok(made?.object.unwrap().name)
+        Ok(response?.object.unwrap().name)
     }
 
     async fn destroy_object(&self, path: &str) {
@@ -64,22 +67,29 @@ impl TestNode {
 
     async fn export_object(&self, path: &str) -> Result<v1::ExportObjectResponse, Status> {
         let req = v1::ExportObjectRequest { name: path.into() };
-        Ok(ObjectsClient::new(self.node.routes()).export_object(self.app.asks(req)).await?.into_inner())
+        Ok(ObjectsClient::new(self.node.routes()).export_object(self.app.request(req)).await?.into_inner())
     }
 
     fn has_material(&self, path: &str) -> bool {
-        let place = self.node.service().seal.opened().unwrap().keyring.object_material_record(&path.parse().unwrap());
-        self.node.ledger().view().record(&place).is_some()
+        let record_key = self
+            .node
+            .service()
+            .seal
+            .unsealed_keys()
+            .unwrap()
+            .keyring
+            .object_material_record_key(&path.parse().unwrap());
+        self.node.ledger().view().record(&record_key).is_some()
     }
 }
 
 #[test]
 fn an_administrator_restores_a_destroyed_object_until_the_wait_is_over() {
-    simulate(async {
-        let node = node_at(FeatureLevel::SUPPORTED).await;
-        let first = node.register("master").await.unwrap();
+    run_with_paused_clock(async {
+        let node = node_with_feature_level(FeatureLevel::SUPPORTED).await;
+        let first = node.register_object("master").await.unwrap();
         node.destroy_object(&first).await;
-        assert_eq!(outcome(&node.export_object(&first).await), "not_found");
+        assert_eq!(outcome_label(&node.export_object(&first).await), "not_found");
         let by_client = call!(node.app, ObjectsClient.restore_object(RestoreObjectRequest { name: first.clone() }));
         assert_eq!(by_client.unwrap_err().code(), tonic::Code::PermissionDenied);
         runtime::sleep(WAIT - Duration::from_secs(2)).await;
@@ -88,7 +98,7 @@ fn an_administrator_restores_a_destroyed_object_until_the_wait_is_over() {
         assert_eq!(node.export_object(&first).await.unwrap().material, "secret");
 
         node.destroy_object(&first).await;
-        let second = node.register("master").await.unwrap();
+        let second = node.register_object("master").await.unwrap();
         assert!(node.restore_object(&first).await.unwrap().is_empty(), "the name is taken");
 
         node.destroy_object(&second).await;
@@ -101,7 +111,7 @@ fn an_administrator_restores_a_destroyed_object_until_the_wait_is_over() {
             [second.as_str()]
         );
         runtime::sleep(WAIT + Duration::from_secs(11)).await;
-        assert_eq!(outcome(&node.restore_object(&second).await), "bad_request");
+        assert_eq!(outcome_label(&node.restore_object(&second).await), "bad_request");
         assert_eq!([node.has_material(&first), node.has_material(&second)], [true, false]);
         assert!(node.node.ledger().view().record(&RecordKey::last_destruction()).is_some());
     });
@@ -109,9 +119,9 @@ fn an_administrator_restores_a_destroyed_object_until_the_wait_is_over() {
 
 #[test]
 fn below_level_7_the_material_is_deleted_at_once() {
-    simulate(async {
-        let node = node_at(FeatureLevel(6)).await;
-        let path = node.register("master").await.unwrap();
+    run_with_paused_clock(async {
+        let node = node_with_feature_level(FeatureLevel(6)).await;
+        let path = node.register_object("master").await.unwrap();
         node.destroy_object(&path).await;
         assert!(!node.has_material(&path));
     });
@@ -119,21 +129,28 @@ fn below_level_7_the_material_is_deleted_at_once() {
 
 #[test]
 fn refuses_objects_above_the_quota() {
-    simulate(async {
-        let node = node_at(FeatureLevel::SUPPORTED).await;
+    run_with_paused_clock(async {
+        let node = node_with_feature_level(FeatureLevel::SUPPORTED).await;
         let set = async |most| {
-            outcome(&call!(
+            outcome_label(&call!(
                 node.admin,
                 ObjectsClient.set_object_quota(SetObjectQuotaRequest { parent: ACME.into(), objects_max: most })
             ))
         };
-        let (first, _) = (node.register("a").await.unwrap(), node.register("b").await.unwrap());
-        assert_eq!([set(1).await, set(2).await, outcome(&node.register("c").await)], ["objects_max", "ok", "too_many"]);
+        let (first, _) = (node.register_object("a").await.unwrap(), node.register_object("b").await.unwrap());
+        assert_eq!(
+            [set(1).await, set(2).await, outcome_label(&node.register_object("c").await)],
+            ["objects_max", "ok", "too_many"]
+        );
         node.destroy_object(&first).await;
-        node.register("c").await.unwrap();
+        node.register_object("c").await.unwrap();
         node.restore_object(&first).await.unwrap();
         assert_eq!(
-            [outcome(&node.register("d").await), set(0).await, outcome(&node.register("d").await)],
+            [
+                outcome_label(&node.register_object("d").await),
+                set(0).await,
+                outcome_label(&node.register_object("d").await)
+            ],
             ["too_many", "ok", "ok"]
         );
     });
@@ -141,11 +158,11 @@ fn refuses_objects_above_the_quota() {
 
 #[test]
 fn refuses_a_user_name_that_is_another_tenant() {
-    simulate(async {
-        let node = node_at(FeatureLevel::SUPPORTED).await;
+    run_with_paused_clock(async {
+        let node = node_with_feature_level(FeatureLevel::SUPPORTED).await;
         call!(node.admin, KeysClient.create_key(CreateKeyRequest { name: "tenants/staging/keys/k".into() })).unwrap();
         let service = node.node.service();
-        let ctx = service.ctx(Some(&node.app.der), Operation::DestroyObject);
+        let ctx = service.request_context(Some(&node.app.der), Operation::DestroyObject);
         for (named, tenant) in [
             (None, true),
             (Some("acme"), true),
@@ -154,7 +171,7 @@ fn refuses_a_user_name_that_is_another_tenant() {
             (Some("staging"), false),
         ] {
             assert_eq!(
-                service.object_tenant(&ctx, named).await.ok(),
+                service.choose_object_tenant(&ctx, named).await.ok(),
                 tenant.then(|| "acme".parse().unwrap()),
                 "{named:?}"
             );

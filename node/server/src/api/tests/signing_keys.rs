@@ -1,70 +1,73 @@
 //! Signing with older versions, next versions, key sets, and the rotation of signing keys by schedule.
 
-use super::algorithms::{call, outcome};
+use super::algorithms::{call, outcome_label};
 use super::*;
 use claviger_core::algorithm::Algorithm;
 use claviger_core::feature_level::FeatureLevel;
 
 impl TestNode {
     /// Signs with `version` and verifies the signature. Returns the version that signed, or the reason of the error.
-    async fn signs_with(&self, version: u32) -> String {
+    async fn sign_with_version(&self, version: u32) -> String {
         let data = Some(bytes::Bytes::from_static(b"text"));
         let signed = call!(
             self.app,
-            CryptoClient.sign_version(SignVersionRequest { name: key("k"), data: data.clone(), version: version })
+            CryptoClient.sign_version(SignVersionRequest { name: key_name("k"), data: data.clone(), version })
         );
-        let Ok(v1::SignResponse { signature, version, .. }) = signed else { return outcome(&signed) };
-        call!(
-            self.app,
-            CryptoClient.verify(VerifyRequest { name: key("k"), data: data, signature: signature, version: version })
-        )
-        .unwrap();
+        let Ok(v1::SignResponse { signature, version, .. }) = signed else { return outcome_label(&signed) };
+        call!(self.app, CryptoClient.verify(VerifyRequest { name: key_name("k"), data, signature, version })).unwrap();
         version.to_string()
     }
 
-    async fn prepare(&self, name: &str) -> String {
-        outcome(&call!(self.admin, KeysClient.prepare_key_version(PrepareKeyVersionRequest { name: key(name) })))
+    async fn prepare_key_version(&self, name: &str) -> String {
+        outcome_label(&call!(
+            self.admin,
+            KeysClient.prepare_key_version(PrepareKeyVersionRequest { name: key_name(name) })
+        ))
     }
 
     /// The primary version, and the versions in the key set.
-    async fn published(&self) -> (u32, Vec<u32>) {
-        let set = call!(self.app, KeysClient.get_public_key_set(GetPublicKeySetRequest { name: key("k") })).unwrap();
+    async fn published_versions(&self) -> (u32, Vec<u32>) {
+        let set =
+            call!(self.app, KeysClient.get_public_key_set(GetPublicKeySetRequest { name: key_name("k") })).unwrap();
         let numbers =
             set.jwks.split("/keys/k/versions/").skip(1).map(|rest| rest.split('"').next().unwrap().parse().unwrap());
         (set.primary_version, numbers.collect())
     }
 
     async fn disable_version(&self, version: u32) {
-        call!(
-            self.admin,
-            KeysClient.disable_key_version(DisableKeyVersionRequest { name: key("k"), version: version })
-        )
-        .unwrap();
+        call!(self.admin, KeysClient.disable_key_version(DisableKeyVersionRequest { name: key_name("k"), version }))
+            .unwrap();
     }
 
-    async fn rotate_every(&self, seconds: u64) -> String {
+    async fn set_rotation_period(&self, seconds: u64) -> String {
         let period = Duration::from_secs(seconds).try_into().ok();
-        outcome(&call!(self.admin, KeysClient.update_key(UpdateKeyRequest { name: key("k"), rotation_period: period })))
+        outcome_label(&call!(
+            self.admin,
+            KeysClient.update_key(UpdateKeyRequest { name: key_name("k"), rotation_period: period })
+        ))
     }
 }
 
 #[test]
 fn every_enabled_version_from_the_lowest_to_the_primary_signs() {
     for algorithm in [Algorithm::EcSignP256Sha256, Algorithm::HmacSha256] {
-        simulate(async {
-            let node = TestNode::with_all_rights().await;
-            node.make("k", algorithm).await;
+        run_with_paused_clock(async {
+            let node = TestNode::start_with_all_rights().await;
+            node.create_key_with_algorithm("k", algorithm).await;
             for _ in 0..3 {
-                node.rotate("k").await;
+                node.rotate_key("k").await;
             }
-            assert_eq!(node.signs_with(1).await, "1");
+            assert_eq!(node.sign_with_version(1).await, "1");
             node.disable_version(3).await;
-            call!(node.admin, KeysClient.update_key(UpdateKeyRequest { name: key("k"), min_decrypt_version: Some(2) }))
-                .unwrap();
+            call!(
+                node.admin,
+                KeysClient.update_key(UpdateKeyRequest { name: key_name("k"), min_decrypt_version: Some(2) })
+            )
+            .unwrap();
             for (version, expected) in
                 [(0, "4"), (1, "below_minimum"), (2, "2"), (3, "disabled"), (4, "4"), (5, "bad_version")]
             {
-                assert_eq!(node.signs_with(version).await, expected, "version {version}");
+                assert_eq!(node.sign_with_version(version).await, expected, "version {version}");
             }
         });
     }
@@ -72,61 +75,66 @@ fn every_enabled_version_from_the_lowest_to_the_primary_signs() {
 
 #[test]
 fn a_next_version_is_published_one_rotation_before_it_signs() {
-    simulate(async {
-        let node = TestNode::with_all_rights().await;
-        node.make("k", Algorithm::EcSignEd25519).await;
-        assert_eq!([node.prepare("k").await, node.prepare("k").await], ["ok", "ok"]);
-        assert_eq!(node.published().await, (1, vec![2, 1]));
-        assert_eq!([node.signs_with(0).await, node.signs_with(2).await], ["1", "bad_request"]);
-        node.rotate("k").await;
-        assert_eq!((node.published().await, node.signs_with(0).await), ((2, vec![3, 2, 1]), "2".into()));
+    run_with_paused_clock(async {
+        let node = TestNode::start_with_all_rights().await;
+        node.create_key_with_algorithm("k", Algorithm::EcSignEd25519).await;
+        assert_eq!([node.prepare_key_version("k").await, node.prepare_key_version("k").await], ["ok", "ok"]);
+        assert_eq!(node.published_versions().await, (1, vec![2, 1]));
+        assert_eq!([node.sign_with_version(0).await, node.sign_with_version(2).await], ["1", "bad_request"]);
+        node.rotate_key("k").await;
+        assert_eq!(
+            (node.published_versions().await, node.sign_with_version(0).await),
+            ((2, vec![3, 2, 1]), "2".into())
+        );
         node.disable_version(3).await;
-        node.rotate("k").await;
-        assert_eq!(node.published().await, (2, vec![4, 2, 1]), "a disabled next version is only replaced");
+        node.rotate_key("k").await;
+        assert_eq!(node.published_versions().await, (2, vec![4, 2, 1]), "a disabled next version is only replaced");
         for _ in 0..20 {
-            node.rotate("k").await;
+            node.rotate_key("k").await;
         }
-        assert_eq!(node.published().await, (23, (9..=24).rev().collect()));
+        assert_eq!(node.published_versions().await, (23, (9..=24).rev().collect()));
     });
 }
 
 #[test]
 fn only_a_signing_key_with_a_next_version_is_rotated_by_schedule() {
     for algorithm in [Algorithm::EcSignP256Sha256, Algorithm::RsaSignPss2048Sha256] {
-        simulate(async {
-            let node =
-                TestNode::with_all_rights_and(|config| NodeConfig { period_min: Duration::from_secs(10), ..config })
-                    .await;
-            node.make("k", algorithm).await;
-            assert_eq!(node.rotate_every(60).await, "rotation_period");
+        run_with_paused_clock(async {
+            let node = TestNode::start_with_all_rights_and_config(|config| NodeConfig {
+                period_min: Duration::from_secs(10),
+                ..config
+            })
+            .await;
+            node.create_key_with_algorithm("k", algorithm).await;
+            assert_eq!(node.set_rotation_period(60).await, "rotation_period");
             // The period counts from the next version, however old the primary one is.
             runtime::sleep(Duration::from_secs(100)).await;
-            assert_eq!([node.prepare("k").await, node.rotate_every(60).await], ["ok", "ok"]);
+            assert_eq!([node.prepare_key_version("k").await, node.set_rotation_period(60).await], ["ok", "ok"]);
             runtime::sleep(Duration::from_secs(55)).await;
-            assert_eq!(node.published().await, (1, vec![2, 1]));
+            assert_eq!(node.published_versions().await, (1, vec![2, 1]));
             runtime::sleep(Duration::from_secs(20)).await;
-            assert_eq!(node.published().await, (2, vec![3, 2, 1]));
+            assert_eq!(node.published_versions().await, (2, vec![3, 2, 1]));
         });
     }
 }
 
 #[test]
 fn refuses_a_next_version_for_other_keys_and_below_feature_level_7() {
-    simulate(async {
-        let node = TestNode::with_all_rights().await;
+    run_with_paused_clock(async {
+        let node = TestNode::start_with_all_rights().await;
         for (name, algorithm) in
             [("aes", Algorithm::Aes256Gcm), ("mac", Algorithm::HmacSha256), ("kem", Algorithm::MlKem768)]
         {
-            node.make(name, algorithm).await;
-            assert_eq!(node.prepare(name).await, "name", "{name}");
+            node.create_key_with_algorithm(name, algorithm).await;
+            assert_eq!(node.prepare_key_version(name).await, "name", "{name}");
         }
     });
-    simulate(async {
-        let node = TestNode::found_with(|config| NodeConfig { feature_level: FeatureLevel(6), ..config }).await;
+    run_with_paused_clock(async {
+        let node = TestNode::start_with_config(|config| NodeConfig { feature_level: FeatureLevel(6), ..config }).await;
         // Simulated seconds, in which the level rises to 6.
         runtime::sleep(Duration::from_secs(10)).await;
-        node.make("k", Algorithm::EcSignEd25519).await;
-        assert_eq!([node.prepare("k").await, node.signs_with(1).await], ["bad_request"; 2]);
+        node.create_key_with_algorithm("k", Algorithm::EcSignEd25519).await;
+        assert_eq!([node.prepare_key_version("k").await, node.sign_with_version(1).await], ["bad_request"; 2]);
         let mut recorded = node.node.audit_records_from(0).into_iter().filter_map(|record| record.operation);
         assert!(recorded.all(|operation| operation.feature_level() <= FeatureLevel(6)));
     });

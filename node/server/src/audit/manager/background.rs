@@ -1,7 +1,7 @@
 //! The periodic tasks of the audit log.
 
-use super::{AuditManager, Closed};
-use crate::node::task;
+use super::{AuditManager, ResolvedIntent};
+use crate::node::spawn_detached;
 use crate::service::Service;
 use claviger_env::runtime;
 use std::sync::{Arc, Weak};
@@ -12,19 +12,19 @@ const SYNC_EVERY: Duration = Duration::from_millis(100);
 /// How often a new head of the audit log is stored in the ledger, if there are new records.
 const HEAD_EVERY: Duration = Duration::from_secs(1);
 /// How often merged records are written, a failed audit log is tried again, and its file is checked.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
 /// How often old audit records are removed.
 const REMOVE_EVERY: Duration = Duration::from_secs(3_600);
 
 impl AuditManager {
     /// Each task ends when the node is dropped.
-    pub(crate) fn start(self: &Arc<Self>) {
+    pub(crate) fn start_background_tasks(self: &Arc<Self>) {
         let service = &self.service;
-        task(sync_log(Arc::downgrade(service)));
-        task(maintain_log(Arc::downgrade(service)));
-        task(sign_log(Arc::downgrade(self)));
-        if service.config.audit_kept.is_some() {
-            task(remove_old_records(Arc::downgrade(self)));
+        spawn_detached(sync_log(Arc::downgrade(service)));
+        spawn_detached(maintain_log(Arc::downgrade(service)));
+        spawn_detached(sign_log(Arc::downgrade(self)));
+        if service.config.audit_retention.is_some() {
+            spawn_detached(remove_old_records(Arc::downgrade(self)));
         }
     }
 }
@@ -33,7 +33,7 @@ async fn sync_log(service: Weak<Service>) {
     loop {
         runtime::sleep(SYNC_EVERY).await;
         let Some(service) = service.upgrade() else { return };
-        if service.audit_log.dirty() {
+        if service.audit_log.is_dirty() {
             // The audit log keeps the error, and refuses further records.
             let _ = service.audit_log.sync().await;
         }
@@ -43,25 +43,25 @@ async fn sync_log(service: Weak<Service>) {
 /// Once a second: writes the rate-limited records, retries the records that the disk refused, and restores the current
 /// file if it was removed.
 async fn maintain_log(service: Weak<Service>) {
-    let mut told = None;
+    let mut last_logged = None;
     loop {
-        runtime::sleep(LOOK_EVERY).await;
+        runtime::sleep(MAINTAIN_EVERY).await;
         let Some(service) = service.upgrade() else { return };
-        service.audit_log.write_floods();
-        let written = service.audit_log.write_again();
-        written.into_iter().for_each(|txn| service.audit_log.closed.lock().add(Closed::In(txn)));
-        if service.audit_log.failed() {
+        service.audit_log.flush_flood_buffer();
+        let written = service.audit_log.retry_unwritten();
+        written.into_iter().for_each(|txn| service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn)));
+        if service.audit_log.is_unwritable() {
             continue;
         }
-        let found = service.audit_log.restore_if_removed();
-        match &found {
+        let restored = service.audit_log.restore_if_removed();
+        match &restored {
             Ok(None) => {}
             Ok(Some(file)) => tracing::error!(
                 file,
                 "a file of the audit book was removed while this node writes it: it is written again, whole; find out what \
                  removes files there, and keep it out of the data folder"
             ),
-            Err(_) if told == found.as_ref().err().cloned() => {}
+            Err(_) if last_logged == restored.as_ref().err().cloned() => {}
             Err((file, why)) => tracing::error!(
                 file,
                 %why,
@@ -70,18 +70,18 @@ async fn maintain_log(service: Weak<Service>) {
                  writes its own again"
             ),
         }
-        told = found.err();
+        last_logged = restored.err();
     }
 }
 
 /// Signs the first record after a pause at once, so that a new log can be verified. Signs later records in batches.
 async fn sign_log(audit: Weak<AuditManager>) {
-    let Some(mut newest) = audit.upgrade().map(|audit| audit.service.audit_log.follow()) else { return };
+    let Some(mut newest) = audit.upgrade().map(|audit| audit.service.audit_log.subscribe_to_records()) else { return };
     loop {
         newest.borrow_and_update();
         let Some(running) = audit.upgrade() else { return };
         let is_open = running.service.seal.is_open();
-        let signed = running.sign_head().await;
+        let signed = running.sign_and_store_head().await;
         if let Err(why) = &signed {
             tracing::debug!(%why, "the audit head waits");
         }
@@ -91,8 +91,9 @@ async fn sign_log(audit: Weak<AuditManager>) {
             runtime::sleep(HEAD_EVERY).await;
         }
         // Calls that ended meanwhile may have left their intents in the ledger.
-        let is_left = is_open && audit.upgrade().is_some_and(|audit| !audit.service.audit_log.closed.lock().is_empty());
-        if signed.is_ok() && !is_left && newest.changed().await.is_err() {
+        let has_intents_left =
+            is_open && audit.upgrade().is_some_and(|audit| !audit.service.audit_log.resolved_intents.lock().is_empty());
+        if signed.is_ok() && !has_intents_left && newest.changed().await.is_err() {
             return;
         }
     }

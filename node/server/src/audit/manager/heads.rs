@@ -3,84 +3,85 @@
 //! known.
 
 use super::AuditManager;
-use claviger_core::audit::{AuditRecord, OutcomeWord, SignedHead};
+use claviger_core::audit::{AuditRecord, OutcomeCode, SignedHead};
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, CLOSED_MAX};
 use claviger_core::error::{Error, InternalError, UnavailableReason};
 use claviger_core::keyring::Keyring;
 use claviger_core::name::{Digest, TxnId};
-use claviger_core::record::{RecordKey, Table, View};
+use claviger_core::record::{RecordKey, RecordView, Table};
 use claviger_env::{entropy, runtime};
 use claviger_ledger::LedgerView;
 use std::collections::{BTreeSet, VecDeque};
 
 /// Most resolved intents that wait for a signed head.
-const CLOSED_KEPT_MAX: usize = 65_536;
+const RESOLVED_INTENTS_MAX: usize = 65_536;
 /// Intents that are read from the ledger at once when the node opens.
-const RECORDS_AT_ONCE: usize = 256;
+const INTENTS_PER_READ: usize = 256;
 
 /// An audit record that was stored with a transaction, and whose outcome is now in the audit log.
-pub(crate) enum Closed {
+pub(crate) enum ResolvedIntent {
     /// Stored with that transaction.
-    In(TxnId),
+    ByTxn(TxnId),
     /// Stored under that key of the ledger.
-    At(RecordKey),
+    ByRecordKey(RecordKey),
 }
 
-impl Closed {
-    fn place(&self, keyring: &Keyring) -> RecordKey {
+impl ResolvedIntent {
+    fn record_key(&self, keyring: &Keyring) -> RecordKey {
         match self {
-            Closed::In(txn) => keyring.audit_record_key(&txn.0),
-            Closed::At(place) => *place,
+            ResolvedIntent::ByTxn(txn) => keyring.audit_record_key(&txn.0),
+            ResolvedIntent::ByRecordKey(record_key) => *record_key,
         }
     }
 }
 
 /// Resolved intents that wait until a signed head covers their outcomes. Then they are removed from the ledger.
 #[derive(Default)]
-pub(crate) struct ClosedRecords {
-    records: VecDeque<Closed>,
+pub(crate) struct ResolvedIntents {
+    intents: VecDeque<ResolvedIntent>,
     /// A signed head that could not be stored yet.
     head: Option<SignedHead>,
 }
 
-impl ClosedRecords {
+impl ResolvedIntents {
     /// Adds an intent. Above the limit the oldest is dropped from this queue, and stays in the ledger until the node
     /// opens again.
-    pub(crate) fn add(&mut self, page: Closed) {
-        if self.records.len() == CLOSED_KEPT_MAX {
-            self.records.pop_front();
+    pub(crate) fn add(&mut self, intent: ResolvedIntent) {
+        if self.intents.len() == RESOLVED_INTENTS_MAX {
+            self.intents.pop_front();
         }
-        self.records.push_back(page);
+        self.intents.push_back(intent);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.records.is_empty()
+        self.intents.is_empty()
     }
 
-    fn take(&mut self, count: usize) -> Vec<Closed> {
-        let count = count.min(self.records.len());
-        self.records.drain(..count).collect()
+    fn take_oldest(&mut self, count: usize) -> Vec<ResolvedIntent> {
+        let count = count.min(self.intents.len());
+        self.intents.drain(..count).collect()
     }
 
-    fn put_back(&mut self, pages: Vec<Closed>, head: Option<SignedHead>) {
+    fn put_back(&mut self, intents: Vec<ResolvedIntent>, head: Option<SignedHead>) {
         self.head = head;
-        pages.into_iter().rev().for_each(|page| self.records.push_front(page));
+        intents.into_iter().rev().for_each(|intent| self.intents.push_front(intent));
     }
 }
 
 impl AuditManager {
     /// Refuses to open the node if its audit log does not match the signed head in the ledger: the log was deleted, or replaced by an older
     /// one.
-    pub(crate) fn check_against_head(&self, view: &LedgerView) -> Result<(), Error> {
-        let place = RecordKey::numbered(Table::AuditHead, self.service.config.node.0);
-        let Some(record) = view.record(&place) else { return Ok(()) };
+    pub(crate) fn check_log_against_ledger_head(&self, view: &LedgerView) -> Result<(), Error> {
+        let record_key = RecordKey::from_number(Table::AuditHead, self.service.config.node.0);
+        let Some(record) = view.record(&record_key) else { return Ok(()) };
         let head = SignedHead::from_bytes(&record.value).map_err(|_| InternalError("an audit head cannot be read"))?;
-        let held = self.service.audit_log.holds(&head.head, &self.service.config.identity).map_err(|why| {
-            tracing::error!(%why, "the audit book cannot be read back");
-            InternalError("the audit book cannot be read back")
-        })?;
-        if !held {
+        let is_contained =
+            self.service.audit_log.contains_head(&head.head, &self.service.config.identity).map_err(|why| {
+                tracing::error!(%why, "the audit book cannot be read back");
+                InternalError("the audit book cannot be read back")
+            })?;
+        if !is_contained {
             tracing::error!(page = head.head.number, "{}", UnavailableReason::AuditLogLost);
             return Err(UnavailableReason::AuditLogLost.into());
         }
@@ -89,25 +90,25 @@ impl AuditManager {
 
     /// Signs the audit log and stores its head in the ledger while the node is open. Removes from the ledger the
     /// intents whose outcomes the head covers.
-    pub(crate) async fn sign_head(&self) -> Result<(), Error> {
+    pub(crate) async fn sign_and_store_head(&self) -> Result<(), Error> {
         let log = &self.service.audit_log;
         // Counts the resolved intents now: the head does not cover calls that end during the sync.
-        let mut covered = log.closed.lock().records.len();
-        if !self.service.seal.is_open() || (log.unsigned() == 0 && covered == 0) {
+        let mut covered = log.resolved_intents.lock().intents.len();
+        if !self.service.seal.is_open() || (log.unsigned_record_count() == 0 && covered == 0) {
             return Ok(());
         }
-        let signed = log.sign(&self.service.config.identity, self.service.env.clock.now());
-        let mut head = signed.map_err(|_| UnavailableReason::AuditLogFull)?.or(log.closed.lock().head.take());
+        let signed = log.sign_head(&self.service.config.identity, self.service.env.clock.now());
+        let mut head = signed.map_err(|_| UnavailableReason::AuditLogFull)?.or(log.resolved_intents.lock().head.take());
         log.sync().await.map_err(|_| UnavailableReason::AuditLogFull)?;
-        let place = RecordKey::numbered(Table::AuditHead, self.service.config.node.0);
-        let first = head.is_some() && self.service.ledger.view().record(&place).is_none();
+        let record_key = RecordKey::from_number(Table::AuditHead, self.service.config.node.0);
+        let first = head.is_some() && self.service.ledger.view().record(&record_key).is_none();
         while head.is_some() || covered > 0 {
-            let closed = log.closed.lock().take(covered.min(CLOSED_MAX));
+            let resolved = log.resolved_intents.lock().take_oldest(covered.min(CLOSED_MAX));
             covered = covered.saturating_sub(CLOSED_MAX);
-            let done = self.put_head(head.as_ref(), &closed).await;
-            if done != Ok(true) {
-                log.closed.lock().put_back(closed, head);
-                return done.map(drop);
+            let result = self.commit_head(head.as_ref(), &resolved).await;
+            if result != Ok(true) {
+                log.resolved_intents.lock().put_back(resolved, head);
+                return result.map(drop);
             }
             head = None;
         }
@@ -117,53 +118,58 @@ impl AuditManager {
         Ok(())
     }
 
-    async fn put_head(&self, head: Option<&SignedHead>, closed: &[Closed]) -> Result<bool, Error> {
+    async fn commit_head(&self, head: Option<&SignedHead>, resolved: &[ResolvedIntent]) -> Result<bool, Error> {
         let txn = {
-            let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
-            let places: Vec<_> = closed.iter().map(|page| page.place(&opened.keyring)).collect();
+            let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
+            let record_keys: Vec<_> = resolved.iter().map(|intent| intent.record_key(&opened.keyring)).collect();
             let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
-            decide::audit_head(&txn_ctx, head, &places, &mut entropy::drbg(&*self.service.env.entropy))
+            decide::store_audit_head(&txn_ctx, head, &record_keys, &mut entropy::new_drbg(&*self.service.env.entropy))
         };
-        self.service.bookkeeping(txn).await
+        self.service.try_commit_internal(txn).await
     }
 
     /// Resolves the intents that a crash left behind: this node stored them with accepted transactions, but their
     /// outcomes are not in its audit log. Runs when the node opens.
-    pub(crate) async fn close_left_open(&self) -> Result<(), Error> {
-        let held = self.service.audit_log.intents();
+    pub(crate) async fn resolve_leftover_intents(&self) -> Result<(), Error> {
+        let logged_intents = self.service.audit_log.accepted_intents();
         let mut after = None;
         loop {
-            let left = {
-                let (opened, view) = (self.service.seal.opened()?, self.service.ledger.view());
+            let leftovers = {
+                let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
                 decide::stored_audit_records(
                     &opened.txn_ctx(&view, self.service.env.clock.now()),
                     after,
-                    RECORDS_AT_ONCE,
+                    INTENTS_PER_READ,
                 )?
             };
-            for (place, page) in &left {
-                let page =
-                    AuditRecord::from_bytes(page).map_err(|_| InternalError("a page that travelled cannot be read"))?;
-                if page.node == self.service.config.node {
-                    self.close_record(*place, &page, &held)?;
+            for (record_key, bytes) in &leftovers {
+                let record = AuditRecord::from_bytes(bytes)
+                    .map_err(|_| InternalError("a page that travelled cannot be read"))?;
+                if record.node == self.service.config.node {
+                    self.resolve_intent(*record_key, &record, &logged_intents)?;
                 }
             }
-            match left.last() {
-                Some((place, _)) if left.len() == RECORDS_AT_ONCE => after = Some(place.tag),
+            match leftovers.last() {
+                Some((record_key, _)) if leftovers.len() == INTENTS_PER_READ => after = Some(record_key.tag),
                 Some(_) | None => return Ok(()),
             }
             runtime::yield_now().await;
         }
     }
 
-    fn close_record(&self, place: RecordKey, page: &AuditRecord, held: &BTreeSet<Digest>) -> Result<(), Error> {
-        let intent = page.intent_hash();
-        if !held.contains(&intent) {
-            let (outcome, revision) = (OutcomeWord::Ok, self.service.ledger.view().version(&place));
-            let closing = AuditRecord { outcome, revision, intent: Some(intent), ..page.clone() };
-            self.service.audit_log.write(closing).map_err(|_| UnavailableReason::AuditLogFull)?;
+    fn resolve_intent(
+        &self,
+        record_key: RecordKey,
+        record: &AuditRecord,
+        logged_intents: &BTreeSet<Digest>,
+    ) -> Result<(), Error> {
+        let intent = record.intent_hash();
+        if !logged_intents.contains(&intent) {
+            let (outcome, revision) = (OutcomeCode::Ok, self.service.ledger.view().version(&record_key));
+            let outcome_record = AuditRecord { outcome, revision, intent: Some(intent), ..record.clone() };
+            self.service.audit_log.write(outcome_record).map_err(|_| UnavailableReason::AuditLogFull)?;
         }
-        self.service.audit_log.closed.lock().add(Closed::At(place));
+        self.service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByRecordKey(record_key));
         Ok(())
     }
 }

@@ -6,10 +6,10 @@ mod retention;
 mod search;
 mod tail;
 
-pub(crate) use heads::{Closed, ClosedRecords};
-pub(crate) use search::about_key;
-pub use search::{NamedRecord, SearchRequest, Searched, TailRequest};
-pub use tail::Tail;
+pub(crate) use heads::{ResolvedIntent, ResolvedIntents};
+pub(crate) use search::subjects_of_key;
+pub use search::{NamedRecord, SearchProgress, SearchRequest, TailRequest};
+pub use tail::AuditTailState;
 
 use crate::service::{CallerLimit, Service};
 use std::sync::Arc;

@@ -2,10 +2,10 @@
 //! how many records are gone.
 
 use super::AuditManager;
-use claviger_core::audit::{AuditRecord, OutcomeWord, SignedHead};
+use claviger_core::audit::{AuditRecord, OutcomeCode, SignedHead};
 use claviger_core::codec::Canonical;
 use claviger_core::error::{Error, InternalError, UnavailableReason};
-use claviger_core::record::{RecordKey, Table, View};
+use claviger_core::record::{RecordKey, RecordView, Table};
 use claviger_core::time::UnixMs;
 use claviger_env::runtime;
 use std::time::Duration;
@@ -14,35 +14,43 @@ use std::time::Duration;
 const FILE_SPAN_MAX: Duration = Duration::from_secs(86_400);
 /// Longest wait until a head in the ledger covers the record of the removal. After that, the removal is tried again
 /// later.
-const COVERED_WITHIN: Duration = Duration::from_secs(60);
+const HEAD_WAIT_MAX: Duration = Duration::from_secs(60);
 
 impl AuditManager {
     /// Removes the files whose records are all older than `[audit] keep_days`. Returns how many records are gone in total, if any were
     /// removed now.
     pub(crate) async fn remove_old_records(&self) -> Result<Option<u64>, Error> {
-        let Some(kept) = self.service.config.audit_kept else { return Ok(None) };
+        let Some(retention) = self.service.config.audit_retention else { return Ok(None) };
         let key = &self.service.config.identity;
         // Uses the earlier of this node's clock and cluster time, so that a wrong clock cannot remove recent records.
-        let now = self.service.clock_watch.read().earlier().min(self.service.ledger.view().revision().cluster_time);
+        let now = self
+            .service
+            .clock_watch
+            .read()
+            .earliest_time()
+            .min(self.service.ledger.view().applied_position().cluster_time);
         let before = |age: Duration| UnixMs(now.0.saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX)));
-        let failed = |why| {
+        let to_error = |why| {
             tracing::warn!(%why, "old files of the audit book could not be removed");
             Error::from(UnavailableReason::AuditLogFull)
         };
-        self.service.audit_log.begin_file_after(before(kept.min(FILE_SPAN_MAX)), key).map_err(failed)?;
+        self.service
+            .audit_log
+            .rotate_file_if_older_than(before(retention.min(FILE_SPAN_MAX)), key)
+            .map_err(to_error)?;
         // When the node opens again, it must find the record that the head in the ledger names.
-        let head = self.head_in_ledger()?;
-        let Some(old) = self.service.audit_log.old_files(before(kept), head, key).map_err(failed)? else {
+        let head = self.ledger_head_number()?;
+        let Some(old) = self.service.audit_log.find_old_files(before(retention), head, key).map_err(to_error)? else {
             return Ok(None);
         };
-        let outcome = OutcomeWord::Removed;
-        let told = AuditRecord {
+        let outcome = OutcomeCode::Removed;
+        let removal_record = AuditRecord {
             count: old.last_record,
-            ..AuditRecord::bare(self.service.config.node, self.service.env.clock.now(), outcome)
+            ..AuditRecord::new(self.service.config.node, self.service.env.clock.now(), outcome)
         };
-        self.service.audit_log.write(told).map_err(failed)?;
-        self.covered(self.service.audit_log.position().next - 1).await?;
-        self.service.audit_log.remove(&old).map_err(failed)?;
+        self.service.audit_log.write(removal_record).map_err(to_error)?;
+        self.await_head_covering(self.service.audit_log.position().next - 1).await?;
+        self.service.audit_log.remove_old_files(&old).map_err(to_error)?;
         tracing::info!(
             pages = old.last_record,
             "the oldest records of the audit book were removed, as `keep_days` says"
@@ -51,21 +59,21 @@ impl AuditManager {
     }
 
     /// Waits until a signed head of this node's audit log in the ledger covers the record. Without one, the record could be forged.
-    async fn covered(&self, page: u64) -> Result<(), Error> {
-        let mut revision = self.service.ledger.subscribe();
+    async fn await_head_covering(&self, record_number: u64) -> Result<(), Error> {
+        let mut position = self.service.ledger.subscribe();
         let covered = async {
-            while self.head_in_ledger()? < page {
-                revision.changed().await.map_err(|_| UnavailableReason::Stopping)?;
+            while self.ledger_head_number()? < record_number {
+                position.changed().await.map_err(|_| UnavailableReason::Stopping)?;
             }
             Ok(())
         };
-        runtime::timeout(COVERED_WITHIN, covered).await.unwrap_or(Err(UnavailableReason::Deadline.into()))
+        runtime::timeout(HEAD_WAIT_MAX, covered).await.unwrap_or(Err(UnavailableReason::Deadline.into()))
     }
 
     /// The number of the record in the newest head of this node's audit log in the ledger; 0 if there is none.
-    fn head_in_ledger(&self) -> Result<u64, Error> {
-        let place = RecordKey::numbered(Table::AuditHead, self.service.config.node.0);
-        let Some(record) = self.service.ledger.view().record(&place) else { return Ok(0) };
+    fn ledger_head_number(&self) -> Result<u64, Error> {
+        let record_key = RecordKey::from_number(Table::AuditHead, self.service.config.node.0);
+        let Some(record) = self.service.ledger.view().record(&record_key) else { return Ok(0) };
         let head = SignedHead::from_bytes(&record.value).map_err(|_| InternalError("an audit head cannot be read"))?;
         Ok(head.head.number)
     }

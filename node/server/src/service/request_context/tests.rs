@@ -1,7 +1,7 @@
 //! Errors that callers receive without a majority, or before the cluster is initialized; records of a node that is being sealed.
 
 use crate::node::NodeConfig;
-use crate::test_cluster::{LIMIT, TestCluster, opens, simulate};
+use crate::test_cluster::{TEST_TIMEOUT, TestCluster, run_with_paused_clock, unseal_with_shares};
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::{NodeId, TxnId};
 use claviger_core::policy::Operation;
@@ -9,44 +9,44 @@ use claviger_env::runtime;
 use std::time::Duration;
 
 /// Lists the shares on node 1 with this deadline. Returns the error, and how long the answer took.
-async fn asks_for_shares(cluster: &TestCluster, limit: Option<Duration>) -> (Option<Error>, Duration) {
+async fn list_shares_timed(cluster: &TestCluster, limit: Option<Duration>) -> (Option<Error>, Duration) {
     let (node, since) = (cluster.node(1), runtime::now());
-    let ctx = node.service().ctx(Some(&cluster.admin.der), Operation::ListShares).within(limit);
-    let why = node.unsealer().list_shares(&ctx, ()).await.err();
-    (why, runtime::now() - since)
+    let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::ListShares).with_timeout(limit);
+    let error = node.unsealer().list_shares(&ctx, ()).await.err();
+    (error, runtime::now() - since)
 }
 
 #[test]
-fn without_a_majority_a_caller_hears_so_in_time() {
-    simulate(async {
-        let cluster = TestCluster::founded().await;
-        assert_eq!(asks_for_shares(&cluster, Some(Duration::from_secs(1))).await.0, None);
-        cluster.cut(&[2, 3]);
+fn call_without_quorum_fails_with_no_quorum_before_its_deadline() {
+    run_with_paused_clock(async {
+        let cluster = TestCluster::initialized().await;
+        assert_eq!(list_shares_timed(&cluster, Some(Duration::from_secs(1))).await.0, None);
+        cluster.set_cut_off_nodes(&[2, 3]);
         let (leader, second) = (NodeConfig::LEADER_WAIT, Duration::from_secs(1));
         // By the third call the node knows that it cannot answer.
         let calls =
             [(Some(second), second / 2, second), (None, leader, leader + second), (None, second / 8, second / 2)];
         for (limit, least, most) in calls {
-            let (why, after) = asks_for_shares(&cluster, limit).await;
-            assert_eq!(why, Some(UnavailableReason::NoQuorum.into()), "{limit:?}");
+            let (error, after) = list_shares_timed(&cluster, limit).await;
+            assert_eq!(error, Some(UnavailableReason::NoQuorum.into()), "{limit:?}");
             assert!((least..most).contains(&after), "{limit:?}: after {after:?}");
         }
         let node = cluster.node(1);
-        let ctx = node.service().ctx(Some(&cluster.admin.der), Operation::ListSlots);
+        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::ListSlots);
         let slots = node.unsealer().list_slots(&ctx, ()).await.map(|slots| slots.len());
         assert_eq!(slots, Ok(1), "custodians want to know what opens the cluster");
-        cluster.cut(&[]);
-        node.ledger().read_index(LIMIT).await.unwrap();
-        assert_eq!(asks_for_shares(&cluster, None).await.0, None);
+        cluster.set_cut_off_nodes(&[]);
+        node.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        assert_eq!(list_shares_timed(&cluster, None).await.0, None);
     });
 }
 
 #[test]
-fn refuses_at_once_what_only_a_cluster_can_do() {
-    simulate(async {
-        let cluster = TestCluster::built(&[], false, false).await;
+fn refuses_cluster_operations_at_once_before_initialization() {
+    run_with_paused_clock(async {
+        let cluster = TestCluster::uninitialized(&[], false, false).await;
         let (node, since) = (cluster.node(1), runtime::now());
-        let ctx = |operation| node.service().ctx(Some(&cluster.admin.der), operation);
+        let ctx = |operation| node.service().request_context(Some(&cluster.admin.der), operation);
         for refused in [
             node.unsealer().rotate_root(&ctx(Operation::RotateRoot), None).await,
             node.unsealer().remove_slot(&ctx(Operation::RemoveSlot), ((1, NodeId(1)), None)).await,
@@ -59,17 +59,17 @@ fn refuses_at_once_what_only_a_cluster_can_do() {
 }
 
 #[test]
-fn change_names_its_key_although_the_node_was_sealed_before_the_record() {
-    simulate(async {
-        let cluster = TestCluster::founded().await;
+fn audit_record_names_its_key_even_if_the_node_was_sealed_meanwhile() {
+    run_with_paused_clock(async {
+        let cluster = TestCluster::initialized().await;
         let node = cluster.node(1);
-        opens(&cluster, &node).await.unwrap();
-        let ctx = node.service().ctx(Some(&cluster.admin.der), Operation::UpdateKey);
-        ctx.about(&"tenants/default/keys/a".parse().unwrap());
-        let intent = ctx.intent();
-        ctx.proposed(TxnId([1; 16]), &intent);
-        cluster.seals_by_hand(1).await;
-        let next = node.next_audit_record();
+        unseal_with_shares(&cluster, &node).await.unwrap();
+        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::UpdateKey);
+        ctx.set_key(&"tenants/default/keys/a".parse().unwrap());
+        let intent = ctx.intent_record();
+        ctx.set_proposed_txn(TxnId([1; 16]), &intent);
+        cluster.seal_node_manually(1).await;
+        let next = node.next_audit_record_number();
         ctx.finish(Ok(())).await.unwrap();
         let records = node.audit_records_from(next);
         let record = records.iter().find(|record| record.operation == Some(Operation::UpdateKey)).unwrap();

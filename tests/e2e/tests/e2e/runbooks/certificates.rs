@@ -1,21 +1,21 @@
 //! The runbooks on certificates.
 
-use super::desk::Desk;
-use claviger_harness::pki::{Credentials, path, uri};
-use claviger_harness::stage::{WITNESS, alone, decrypt_as, encrypt, valid_calls};
+use super::runbook_shell::RunbookShell;
+use claviger_harness::fixture::{TEST_KEY, check_round_trip, decrypt_as, encrypt, run_test};
+use claviger_harness::pki::{TestCredentials, identity_uri, path};
 use claviger_harness::{attempts, load};
 use std::fs;
 
 #[test]
 fn all_certificates_are_renewed_and_both_authorities_changed_without_a_failed_call() {
-    alone(async {
-        let mut desk = Desk::open("runbook-certificates").await;
-        let (cluster, folder) = (&desk.cluster, desk.cluster.folder.path().to_owned());
+    run_test(async {
+        let mut shell = RunbookShell::start("runbook-certificates").await;
+        let (cluster, folder) = (&shell.cluster, shell.cluster.folder.path().to_owned());
         let [service, administrator] =
-            [&cluster.service, &cluster.administrator].map(|who| load::client(cluster, who).unwrap());
+            [&cluster.service, &cluster.administrator].map(|who| load::new_client(cluster, who).unwrap());
         let workers = [
-            load::keep_encrypting(service, WITNESS, &folder.join("encrypt")).unwrap(),
-            load::keep_creating(administrator, "tenants/default/keys/made-", &folder.join("create")).unwrap(),
+            load::spawn_encrypt_worker(service, TEST_KEY, &folder.join("encrypt")).unwrap(),
+            load::spawn_create_key_worker(administrator, "tenants/default/keys/made-", &folder.join("create")).unwrap(),
         ];
         for (name, algorithm) in [("callers", "p256"), ("peers", "ed25519")] {
             // The nodes trust the authority's own ca.crt, so the old authority moves to another folder.
@@ -23,12 +23,17 @@ fn all_certificates_are_renewed_and_both_authorities_changed_without_a_failed_ca
             fs::create_dir(&old).unwrap();
             fs::copy(issued.join("ca.crt"), old.join("ca.crt")).unwrap();
             fs::rename(issued.join("ca.key"), old.join("ca.key")).unwrap();
-            desk = desk.with("CA", path(&old)).with("NEW_CA", format!("new-{name}")).with("ALGORITHM", algorithm);
-            desk = desk.with("CERTIFICATES", format!("ca-{name}/*-*.crt")).with("TRUSTED", format!("ca-{name}/ca.crt"));
-            desk.follow("renew-certificates").await;
-            desk.follow("change-authority").await;
+            shell = shell
+                .with_variable("CA", path(&old))
+                .with_variable("NEW_CA", format!("new-{name}"))
+                .with_variable("ALGORITHM", algorithm);
+            shell = shell
+                .with_variable("CERTIFICATES", format!("ca-{name}/*-*.crt"))
+                .with_variable("TRUSTED", format!("ca-{name}/ca.crt"));
+            shell.follow_runbook("renew-certificates").await;
+            shell.follow_runbook("change-authority").await;
             for worker in &workers {
-                worker.more(20).await.unwrap();
+                worker.wait_for_successes(20).await.unwrap();
             }
             assert_eq!(
                 fs::read(issued.join("ca.crt")).unwrap(),
@@ -36,29 +41,35 @@ fn all_certificates_are_renewed_and_both_authorities_changed_without_a_failed_ca
             );
         }
         for worker in workers {
-            let failed = attempts::read(&worker.stop().await.unwrap()).unwrap().into_iter().find(|attempt| !attempt.ok);
+            let failed =
+                attempts::read_journal(&worker.stop().await.unwrap()).unwrap().into_iter().find(|attempt| !attempt.ok);
             assert_eq!(failed.map(|attempt| attempt.why), None);
         }
-        desk.cluster.node_mut(2).unwrap().kill().unwrap();
-        desk.cluster.restart(2).await.unwrap();
-        desk.cluster.open().await.unwrap();
-        valid_calls(&desk.cluster).await.unwrap();
+        shell.cluster.node_mut(2).unwrap().kill().unwrap();
+        shell.cluster.restart_node(2).await.unwrap();
+        shell.cluster.open().await.unwrap();
+        check_round_trip(&shell.cluster).await.unwrap();
     });
 }
 
 #[test]
-fn a_leaked_certificate_is_denied_and_its_owner_goes_on_with_a_new_key() {
-    alone(async {
-        let desk = Desk::open("runbook-leaked").await.with("CA", "ca-callers").with("OWNER", uri("service", "billing"));
-        let mut desk = desk.with("PREFIX", "ca-callers/service-billing");
-        let sealed = encrypt(&desk.cluster, 1, WITNESS, b"before").await.unwrap();
-        let stolen =
-            Credentials { cert: desk.cluster.folder.join("stolen.crt"), key: desk.cluster.folder.join("stolen.key") };
-        fs::copy(&desk.cluster.service.cert, &stolen.cert).unwrap();
-        fs::copy(&desk.cluster.service.key, &stolen.key).unwrap();
-        decrypt_as(&desk.cluster, 2, &stolen, WITNESS, &sealed).await.unwrap();
-        desk.follow("certificate-leaked").await;
-        decrypt_as(&desk.cluster, 2, &stolen, WITNESS, &sealed).await.expect_err("it is denied");
-        valid_calls(&desk.cluster).await.unwrap();
+fn leaked_certificate_is_denied_and_its_owner_gets_a_new_key() {
+    run_test(async {
+        let shell = RunbookShell::start("runbook-leaked")
+            .await
+            .with_variable("CA", "ca-callers")
+            .with_variable("OWNER", identity_uri("service", "billing"));
+        let mut shell = shell.with_variable("PREFIX", "ca-callers/service-billing");
+        let sealed = encrypt(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
+        let stolen = TestCredentials {
+            cert: shell.cluster.folder.join("stolen.crt"),
+            key: shell.cluster.folder.join("stolen.key"),
+        };
+        fs::copy(&shell.cluster.service.cert, &stolen.cert).unwrap();
+        fs::copy(&shell.cluster.service.key, &stolen.key).unwrap();
+        decrypt_as(&shell.cluster, 2, &stolen, TEST_KEY, &sealed).await.unwrap();
+        shell.follow_runbook("certificate-leaked").await;
+        decrypt_as(&shell.cluster, 2, &stolen, TEST_KEY, &sealed).await.expect_err("it is denied");
+        check_round_trip(&shell.cluster).await.unwrap();
     });
 }

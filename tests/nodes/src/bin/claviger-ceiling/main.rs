@@ -10,7 +10,7 @@ static ALLOCATOR: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_all
 
 fn main() -> ExitCode {
     claviger_test_nodes::run_node(Hooks {
-        routes: |routes, _| claviger_harness::ceiling::beside(routes),
+        routes: |routes, _| claviger_harness::baseline::add_baseline_service(routes),
         ..Hooks::default()
     })
 }

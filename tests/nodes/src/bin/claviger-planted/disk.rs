@@ -2,7 +2,7 @@
 //! little later, like the periodic sync option of many databases. Append-only files are not affected.
 
 use bytes::Bytes;
-use claviger_env::disk::{AppendFile, Batch, BoxFuture, Change, Disk, DiskFailed, Pair, Reading, Space};
+use claviger_env::disk::{AppendFile, Batch, BoxFuture, Disk, DiskChange, DiskFailed, DiskReader, KeyValue, Space};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,59 +11,61 @@ use std::time::Duration;
 const SYNC_EVERY: Duration = Duration::from_millis(50);
 
 /// The node's real disk, and the acknowledged writes that have not reached it.
-pub struct Hasty {
+pub struct DelayedSyncDisk {
     inner: Arc<dyn Disk>,
-    owed: Arc<Mutex<Owed>>,
+    pending: Arc<Mutex<PendingWrites>>,
 }
 
 /// Acknowledged writes that have not reached the real disk.
 #[derive(Default)]
-struct Owed {
+struct PendingWrites {
     batches: Vec<Batch>,
     written: u64,
-    changes: Changes,
+    changes: PendingChanges,
 }
 
 /// The newest value of each key that changed (nothing for a removal), and the number of the batch that brought it.
-type Changes = BTreeMap<(Space, Bytes), (u64, Option<Bytes>)>;
+type PendingChanges = BTreeMap<(Space, Bytes), (u64, Option<Bytes>)>;
 
-impl Hasty {
+impl DelayedSyncDisk {
     /// Wraps a disk. Must be called inside the node's runtime.
-    pub fn over(inner: Arc<dyn Disk>) -> Arc<dyn Disk> {
-        let owed = Arc::new(Mutex::new(Owed::default()));
-        tokio::spawn(pay(inner.clone(), owed.clone()));
-        Arc::new(Hasty { inner, owed })
+    pub fn wrap(inner: Arc<dyn Disk>) -> Arc<dyn Disk> {
+        let pending = Arc::new(Mutex::new(PendingWrites::default()));
+        tokio::spawn(flush_periodically(inner.clone(), pending.clone()));
+        Arc::new(DelayedSyncDisk { inner, pending })
     }
 
-    fn owe(&self, batch: Batch) -> Result<(), DiskFailed> {
-        let mut owed = lock(&self.owed);
-        owed.written += 1;
-        let number = owed.written;
+    fn queue_batch(&self, batch: Batch) -> Result<(), DiskFailed> {
+        let mut pending = lock(&self.pending);
+        pending.written += 1;
+        let number = pending.written;
         for change in &batch.0 {
             match change {
-                Change::Put(space, key, value) => {
-                    owed.changes.insert((*space, key.clone()), (number, Some(value.clone())));
+                DiskChange::Put(space, key, value) => {
+                    pending.changes.insert((*space, key.clone()), (number, Some(value.clone())));
                 }
-                Change::Delete(space, key) => _ = owed.changes.insert((*space, key.clone()), (number, None)),
-                Change::DeleteRange(space, from, to) => {
-                    for (key, _) in merged(&*self.inner, &owed.changes, *space, from, Some(to), usize::MAX)? {
-                        owed.changes.insert((*space, key), (number, None));
+                DiskChange::Delete(space, key) => _ = pending.changes.insert((*space, key.clone()), (number, None)),
+                DiskChange::DeleteRange(space, from, to) => {
+                    for (key, _) in
+                        scan_with_changes(&*self.inner, &pending.changes, *space, from, Some(to), usize::MAX)?
+                    {
+                        pending.changes.insert((*space, key), (number, None));
                     }
                 }
             }
         }
-        owed.batches.push(batch);
+        pending.batches.push(batch);
         Ok(())
     }
 }
 
 /// Writes the pending batches periodically. If a write fails, the real disk's own hook ends the process.
-async fn pay(inner: Arc<dyn Disk>, owed: Arc<Mutex<Owed>>) {
+async fn flush_periodically(inner: Arc<dyn Disk>, pending: Arc<Mutex<PendingWrites>>) {
     loop {
         tokio::time::sleep(SYNC_EVERY).await;
         let (batches, upto) = {
-            let mut owed = lock(&owed);
-            (std::mem::take(&mut owed.batches), owed.written)
+            let mut pending = lock(&pending);
+            (std::mem::take(&mut pending.batches), pending.written)
         };
         // All are queued before the first is awaited, so that they share a sync.
         let writes: Vec<_> = batches.into_iter().map(|batch| inner.write(batch)).collect();
@@ -72,61 +74,66 @@ async fn pay(inner: Arc<dyn Disk>, owed: Arc<Mutex<Owed>>) {
                 return;
             }
         }
-        lock(&owed).changes.retain(|_, (number, _)| *number > upto);
+        lock(&pending).changes.retain(|_, (number, _)| *number > upto);
     }
 }
 
-impl Reading for Hasty {
+impl DiskReader for DelayedSyncDisk {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
-        value(&*self.inner, &lock(&self.owed).changes, space, key)
+        read_with_changes(&*self.inner, &lock(&self.pending).changes, space, key)
     }
 
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
-        merged(&*self.inner, &lock(&self.owed).changes, space, from, to, limit)
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
+        scan_with_changes(&*self.inner, &lock(&self.pending).changes, space, from, to, limit)
     }
 }
 
-impl Disk for Hasty {
+impl Disk for DelayedSyncDisk {
     fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        let done = self.owe(batch);
+        let done = self.queue_batch(batch);
         Box::pin(async move { done })
     }
 
-    fn pin(&self) -> Arc<dyn Reading> {
-        let owed = lock(&self.owed);
-        Arc::new(View { inner: self.inner.pin(), changes: owed.changes.clone() })
+    fn pin_view(&self) -> Arc<dyn DiskReader> {
+        let pending = lock(&self.pending);
+        Arc::new(DelayedSyncView { inner: self.inner.pin_view(), changes: pending.changes.clone() })
     }
 
-    fn open(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
-        self.inner.open(name)
+    fn open_file(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
+        self.inner.open_file(name)
     }
 
-    fn files(&self) -> Result<Vec<String>, DiskFailed> {
-        self.inner.files()
+    fn list_files(&self) -> Result<Vec<String>, DiskFailed> {
+        self.inner.list_files()
     }
 
-    fn remove(&self, name: &str) -> Result<(), DiskFailed> {
-        self.inner.remove(name)
+    fn remove_file(&self, name: &str) -> Result<(), DiskFailed> {
+        self.inner.remove_file(name)
     }
 }
 
 /// A point-in-time view of the real disk and the pending changes.
-struct View {
-    inner: Arc<dyn Reading>,
-    changes: Changes,
+struct DelayedSyncView {
+    inner: Arc<dyn DiskReader>,
+    changes: PendingChanges,
 }
 
-impl Reading for View {
+impl DiskReader for DelayedSyncView {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
-        value(&*self.inner, &self.changes, space, key)
+        read_with_changes(&*self.inner, &self.changes, space, key)
     }
 
-    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<Pair>, DiskFailed> {
-        merged(&*self.inner, &self.changes, space, from, to, limit)
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
+        scan_with_changes(&*self.inner, &self.changes, space, from, to, limit)
     }
 }
 
-fn value(inner: &dyn Reading, changes: &Changes, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
+fn read_with_changes(
+    inner: &dyn DiskReader,
+    changes: &PendingChanges,
+    space: Space,
+    key: &[u8],
+) -> Result<Option<Bytes>, DiskFailed> {
     match changes.get(&(space, Bytes::copy_from_slice(key))) {
         Some((_, value)) => Ok(value.clone()),
         None => inner.read(space, key),
@@ -134,14 +141,14 @@ fn value(inner: &dyn Reading, changes: &Changes, space: Space, key: &[u8]) -> Re
 }
 
 /// Scans `inner` with `changes` applied. Reads one extra pair per change, because each change may delete one.
-fn merged(
-    inner: &dyn Reading,
-    changes: &Changes,
+fn scan_with_changes(
+    inner: &dyn DiskReader,
+    changes: &PendingChanges,
     space: Space,
     from: &[u8],
     to: Option<&[u8]>,
     limit: usize,
-) -> Result<Vec<Pair>, DiskFailed> {
+) -> Result<Vec<KeyValue>, DiskFailed> {
     let here = |key: &(Space, Bytes)| key.0 == space && to.is_none_or(|to| key.1 < to);
     let begin = (space, Bytes::copy_from_slice(from));
     let changed: Vec<_> = changes.range(begin..).take_while(|(key, _)| here(key)).collect();

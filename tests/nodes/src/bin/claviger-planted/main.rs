@@ -4,19 +4,19 @@ mod disk;
 mod network;
 mod routes;
 
-use claviger_test_nodes::{fail, run_node};
+use claviger_test_nodes::{report_failure, run_node};
 use clavigerd::Hooks;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let none = Hooks::default();
     run_node(match std::env::var("PLANTED_BUG").as_deref() {
-        Ok("answer-before-sync") => Hooks { disk: disk::Hasty::over, ..none },
+        Ok("answer-before-sync") => Hooks { disk: disk::DelayedSyncDisk::wrap, ..none },
         Ok("no-read-index") => Hooks { network: network::replay_read_index, ..none },
         Ok("request-applied-twice") => Hooks { routes: routes::drop_request_ids, ..none },
         Ok("health-follows-seal") => Hooks { routes: routes::report_seal_as_health, ..none },
         _ => {
-            return fail(
+            return report_failure(
                 "set PLANTED_BUG to answer-before-sync, no-read-index, request-applied-twice or health-follows-seal",
             );
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use claviger_env::disk::BoxFuture;
-use claviger_env::network::{Answer, CallFailed, Frame, FrameKind, Network};
+use claviger_env::network::{Frame, FrameKind, Network, PeerCallFailed, PeerResponse};
 use claviger_proto::peer::v1::{BarrierReply, barrier_reply::Verdict};
 use parking_lot::Mutex;
 use prost::Message;
@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 struct ReplayingNetwork {
     inner: Arc<dyn Network>,
     /// By address and request.
-    confirmations: Arc<Mutex<BTreeMap<(String, Bytes), Answer>>>,
+    confirmations: Arc<Mutex<BTreeMap<(String, Bytes), PeerResponse>>>,
 }
 
 pub fn replay_read_index(inner: Arc<dyn Network>) -> Arc<dyn Network> {
@@ -19,7 +19,12 @@ pub fn replay_read_index(inner: Arc<dyn Network>) -> Arc<dyn Network> {
 }
 
 impl Network for ReplayingNetwork {
-    fn call(&self, to: &str, frame: Frame, deadline: Duration) -> BoxFuture<'static, Result<Answer, CallFailed>> {
+    fn call(
+        &self,
+        to: &str,
+        frame: Frame,
+        deadline: Duration,
+    ) -> BoxFuture<'static, Result<PeerResponse, PeerCallFailed>> {
         if frame.kind != FrameKind::ReadIndex {
             return self.inner.call(to, frame, deadline);
         }

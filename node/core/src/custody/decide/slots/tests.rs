@@ -2,8 +2,10 @@
 
 use super::*;
 use crate::crypto::sha256;
-use crate::custody::key_slot::NewSlot;
-use crate::decide::test_cluster::{TestCluster, custodian, given, own_key, request};
+use crate::custody::key_slot::UnfinishedSlot;
+use crate::decide::test_cluster::{
+    TestCluster, custodian_identity, custodian_signing_key, next_root_on_node_1, request_metadata,
+};
 use crate::decide::{ReshareRequest, begin_resharing, finish_resharing, retire_member, rotate_root, seal_all};
 use crate::keyring::Keyring;
 use crate::member_list::CustodianKeys;
@@ -12,181 +14,209 @@ use crate::secret::Secret32;
 
 const NODE: NodeId = NodeId(1);
 
-fn hsm(key: u8, bytes: &[u8], context: &[u8]) -> Vec<u8> {
+fn fake_hsm_xor(key: u8, bytes: &[u8], context: &[u8]) -> Vec<u8> {
     let mask = sha256(&[&[key], context]).0;
     bytes.iter().zip(mask).map(|(byte, mask)| byte ^ mask).collect()
 }
 
 /// The root key, as custodians unlock it.
-fn root(cluster: &TestCluster) -> Root {
-    let head = cluster.chain().head().unwrap().header.clone();
-    let slot =
-        slots(&cluster.records).unwrap().into_iter().find(|s| matches!(s.kind, SlotKind::Custodians { .. })).unwrap();
+fn unlock_root_with_shares(cluster: &TestCluster) -> RootKey {
+    let head = cluster.config_chain().head().unwrap().config.clone();
+    let slot = read_slots(&cluster.records)
+        .unwrap()
+        .into_iter()
+        .find(|s| matches!(s.kind, SlotKind::Custodians { .. }))
+        .unwrap();
     slot.unlock(&cluster.slot_kek(slot.number), &cluster.lineage, &head.root_commitment).unwrap()
 }
 
-fn made(cluster: &mut TestCluster, key: u8) -> KeySlot {
-    made_by(cluster, NODE, key)
+fn new_local_hsm_slot(cluster: &mut TestCluster, key: u8) -> KeySlot {
+    new_hsm_slot(cluster, NODE, key)
 }
 
-fn made_by(cluster: &mut TestCluster, node: NodeId, key: u8) -> KeySlot {
-    let root = root(cluster);
-    new_slot(cluster, node, key, &root)
+fn new_hsm_slot(cluster: &mut TestCluster, node: NodeId, key: u8) -> KeySlot {
+    let root = unlock_root_with_shares(cluster);
+    new_hsm_slot_for_root(cluster, node, key, &root)
 }
 
-fn new_slot(cluster: &mut TestCluster, node: NodeId, key: u8, root: &Root) -> KeySlot {
-    let mut luck = cluster.luck();
-    let seal_epoch = cluster.chain().head().unwrap().header.seal_epoch;
+fn new_hsm_slot_for_root(cluster: &mut TestCluster, node: NodeId, key: u8, root: &RootKey) -> KeySlot {
+    let mut drbg = cluster.fork_drbg();
+    let seal_epoch = cluster.config_chain().head().unwrap().config.seal_epoch;
     let kind = SlotKind::Hsm { node, seal_epoch };
-    let new = NewSlot::generate(free_slot(&cluster.records).unwrap(), kind, &mut luck);
-    let locked = hsm(key, new.seed().expose(), &new.context(&cluster.lineage));
-    new.locked(locked, root, &cluster.lineage, &mut luck)
+    let new = UnfinishedSlot::generate(next_slot_number(&cluster.records).unwrap(), kind, &mut drbg);
+    let locked = fake_hsm_xor(key, new.seed().expose(), &new.lock_context_bytes(&cluster.lineage));
+    new.into_key_slot(locked, root, &cluster.lineage, &mut drbg)
 }
 
-fn adds(cluster: &mut TestCluster, slot: &KeySlot) -> Result<u64, Error> {
-    let (mut luck, root) = (cluster.luck(), root(cluster));
-    let decision = add_slot(&cluster.txn_ctx(), cluster.permit(Cluster), (slot, &root), request(1, "add"), &mut luck)?;
-    takes(cluster, &decision.txn);
-    renews(cluster, &root);
+fn apply_add_slot(cluster: &mut TestCluster, slot: &KeySlot) -> Result<u64, Error> {
+    let (mut drbg, root) = (cluster.fork_drbg(), unlock_root_with_shares(cluster));
+    let decision = add_slot(
+        &cluster.txn_ctx(),
+        cluster.admin_permit(Cluster),
+        (slot, &root),
+        request_metadata(1, "add"),
+        &mut drbg,
+    )?;
+    check_and_apply(cluster, &decision.txn);
+    reload_keyring(cluster, &root);
     Ok(decision.outcome)
 }
 
-fn takes(cluster: &mut TestCluster, txn: &Txn) {
-    assert!(cluster.chain().with(txn).is_some(), "the state machine takes it");
+fn check_and_apply(cluster: &mut TestCluster, txn: &Txn) {
+    assert!(cluster.config_chain().with_txn(txn).is_some(), "the state machine takes it");
     cluster.apply(txn).unwrap();
 }
 
 /// Switches the node to the newest keyring.
-fn renews(cluster: &mut TestCluster, root: &Root) {
-    let sealed = cluster.records.record(&RecordKey::only(Table::Keyring)).unwrap().value;
+fn reload_keyring(cluster: &mut TestCluster, root: &RootKey) {
+    let sealed = cluster.records.record(&RecordKey::singleton(Table::Keyring)).unwrap().value;
     cluster.keyring = Keyring::open(root, &cluster.lineage, &sealed).unwrap();
 }
 
 /// Number of the root key that the HSM with `key` unlocks, if it may.
-fn opens(cluster: &TestCluster, key: u8) -> Option<u32> {
-    let head = cluster.chain().head().unwrap().header.clone();
+fn root_number_unlocked_by_hsm(cluster: &TestCluster, key: u8) -> Option<u32> {
+    let head = cluster.config_chain().head().unwrap().config.clone();
     armed_slots(&cluster.records, NODE).unwrap().iter().find_map(|slot| {
-        let (locked, context) = slot.lock(&cluster.lineage);
-        let root = slot.unlock_with(&hsm(key, &locked, &context), &cluster.lineage, &head.root_commitment);
+        let (locked, context) = slot.locked_seed_and_context(&cluster.lineage);
+        let root =
+            slot.unlock_with_seed(&fake_hsm_xor(key, &locked, &context), &cluster.lineage, &head.root_commitment);
         root.map(|root| root.number())
     })
 }
 
 #[test]
-fn an_hsm_opens_beside_the_custodians_and_follows_another_root_key() {
-    let mut cluster = TestCluster::founded();
-    let slot = made(&mut cluster, 7);
-    assert_eq!((adds(&mut cluster, &slot), opens(&cluster, 7), opens(&cluster, 8)), (Ok(2), Some(1), None));
+fn hsm_slot_unlocks_the_root_key_before_and_after_rotation() {
+    let mut cluster = TestCluster::new();
+    let slot = new_local_hsm_slot(&mut cluster, 7);
+    assert_eq!(
+        (
+            apply_add_slot(&mut cluster, &slot),
+            root_number_unlocked_by_hsm(&cluster, 7),
+            root_number_unlocked_by_hsm(&cluster, 8)
+        ),
+        (Ok(2), Some(1), None)
+    );
     assert_eq!(KeySlot::from_bytes(&slot.to_bytes()), Ok(slot));
-    let (mut luck, next) = (cluster.luck(), Root::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
-    let next = given(&next);
+    let (mut drbg, next) = (cluster.fork_drbg(), RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
+    let next = next_root_on_node_1(&next);
     let rotated =
-        rotate_root(&cluster.txn_ctx(), cluster.permit(Cluster), &next, TxnMetadata::default(), &mut luck).unwrap();
-    takes(&mut cluster, &rotated.txn);
-    assert_eq!((opens(&cluster, 7), root(&cluster).number()), (Some(2), 2));
+        rotate_root(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &next, TxnMetadata::default(), &mut drbg)
+            .unwrap();
+    check_and_apply(&mut cluster, &rotated.txn);
+    assert_eq!((root_number_unlocked_by_hsm(&cluster, 7), unlock_root_with_shares(&cluster).number()), (Some(2), 2));
 }
 
 #[test]
-fn a_slot_that_was_made_for_other_slots_is_made_again() {
-    let mut cluster = TestCluster::founded();
-    let (one, other) = (made(&mut cluster, 7), made(&mut cluster, 8));
-    assert_eq!(adds(&mut cluster, &one), Ok(2));
-    assert_eq!(adds(&mut cluster, &other), Err(UnavailableReason::Contended.into()));
-    let other = made(&mut cluster, 8);
-    assert_eq!((adds(&mut cluster, &other), opens(&cluster, 8)), (Ok(3), Some(1)));
+fn add_slot_is_contended_if_the_slots_changed_meanwhile() {
+    let mut cluster = TestCluster::new();
+    let (one, other) = (new_local_hsm_slot(&mut cluster, 7), new_local_hsm_slot(&mut cluster, 8));
+    assert_eq!(apply_add_slot(&mut cluster, &one), Ok(2));
+    assert_eq!(apply_add_slot(&mut cluster, &other), Err(UnavailableReason::Contended.into()));
+    let other = new_local_hsm_slot(&mut cluster, 8);
+    assert_eq!((apply_add_slot(&mut cluster, &other), root_number_unlocked_by_hsm(&cluster, 8)), (Ok(3), Some(1)));
 }
 
 #[test]
 fn after_a_seal_all_no_hsm_opens_before_custodians_have() {
-    let mut cluster = TestCluster::founded();
-    let slot = made(&mut cluster, 7);
-    adds(&mut cluster, &slot).unwrap();
-    let mut luck = cluster.luck();
-    assert!(arm_slots(&cluster.txn_ctx(), &mut luck).unwrap().is_none(), "nothing to do");
-    let sealed = seal_all(&cluster.txn_ctx(), cluster.permit(Cluster), TxnMetadata::default(), &mut luck).unwrap();
-    takes(&mut cluster, &sealed.txn);
-    assert_eq!(opens(&cluster, 7), None);
+    let mut cluster = TestCluster::new();
+    let slot = new_local_hsm_slot(&mut cluster, 7);
+    apply_add_slot(&mut cluster, &slot).unwrap();
+    let mut drbg = cluster.fork_drbg();
+    assert!(arm_slots(&cluster.txn_ctx(), &mut drbg).unwrap().is_none(), "nothing to do");
+    let sealed =
+        seal_all(&cluster.txn_ctx(), cluster.admin_permit(Cluster), TxnMetadata::default(), &mut drbg).unwrap();
+    check_and_apply(&mut cluster, &sealed.txn);
+    assert_eq!(root_number_unlocked_by_hsm(&cluster, 7), None);
     let armed =
-        arm_slots(&cluster.txn_ctx(), &mut luck).unwrap().expect("a node that custodians have opened arms the slots");
-    takes(&mut cluster, &armed);
-    assert_eq!((opens(&cluster, 7), arm_slots(&cluster.txn_ctx(), &mut luck).unwrap().is_none()), (Some(1), true));
+        arm_slots(&cluster.txn_ctx(), &mut drbg).unwrap().expect("a node that custodians have opened arms the slots");
+    check_and_apply(&mut cluster, &armed);
+    assert_eq!(
+        (root_number_unlocked_by_hsm(&cluster, 7), arm_slots(&cluster.txn_ctx(), &mut drbg).unwrap().is_none()),
+        (Some(1), true)
+    );
 }
 
 #[test]
-fn who_is_removed_opens_the_new_root_key_with_no_copy_of_its_slot() {
-    let mut cluster = TestCluster::founded();
-    let slot = made(&mut cluster, 7);
-    adds(&mut cluster, &slot).unwrap();
-    let (mut luck, next) = (cluster.luck(), Root::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
-    let mut removes = |cluster: &mut TestCluster, number| {
-        let permit = cluster.permit(Cluster);
-        let next = given(&next);
-        remove_slot(&cluster.txn_ctx(), permit, (number, &next), TxnMetadata::default(), &mut luck)
+fn copy_of_a_removed_slot_cannot_unlock_the_new_root_key() {
+    let mut cluster = TestCluster::new();
+    let slot = new_local_hsm_slot(&mut cluster, 7);
+    apply_add_slot(&mut cluster, &slot).unwrap();
+    let (mut drbg, next) = (cluster.fork_drbg(), RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
+    let mut remove = |cluster: &mut TestCluster, number| {
+        let permit = cluster.admin_permit(Cluster);
+        let next = next_root_on_node_1(&next);
+        remove_slot(&cluster.txn_ctx(), permit, (number, &next), TxnMetadata::default(), &mut drbg)
             .map(|decision| decision.txn)
     };
     let [one, two, three] = [1, 2, 3].map(|number| (number, NODE));
     assert!(
-        matches!(removes(&mut cluster, one), Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))),
+        matches!(remove(&mut cluster, one), Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))),
         "the custodians'"
     );
-    assert_eq!(removes(&mut cluster, three).map(drop), Err(InvalidRequest::NotFound.into()));
-    let other = removes(&mut cluster, (2, NodeId(8))).map(drop);
+    assert_eq!(remove(&mut cluster, three).map(drop), Err(InvalidRequest::NotFound.into()));
+    let other = remove(&mut cluster, (2, NodeId(8))).map(drop);
     assert!(
         matches!(other, Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))),
         "the slot belongs to another node"
     );
-    let txn = removes(&mut cluster, two).unwrap();
-    takes(&mut cluster, &txn);
-    renews(&mut cluster, &next);
+    let txn = remove(&mut cluster, two).unwrap();
+    check_and_apply(&mut cluster, &txn);
+    reload_keyring(&mut cluster, &next);
     assert_eq!(
-        (opens(&cluster, 7), slots(&cluster.records).unwrap().len(), cluster.keyring.slots().len()),
+        (
+            root_number_unlocked_by_hsm(&cluster, 7),
+            read_slots(&cluster.records).unwrap().len(),
+            cluster.keyring.slots().len()
+        ),
         (None, 1, 1)
     );
-    cluster.put_open(slot.key(), slot.to_bytes());
-    assert_eq!(opens(&cluster, 7), None, "the root key was rotated");
-    assert_eq!(root(&cluster).number(), 2);
+    cluster.put_clear(slot.record_key(), slot.to_bytes());
+    assert_eq!(root_number_unlocked_by_hsm(&cluster, 7), None, "the root key was rotated");
+    assert_eq!(unlock_root_with_shares(&cluster).number(), 2);
 }
 
 /// Number of the root key that custodians and the HSM with `key` unlock together.
-fn opens_with_custodians(cluster: &TestCluster, key: u8) -> Option<u32> {
-    let head = cluster.chain().head().unwrap().header.clone();
-    let shares =
-        slots(&cluster.records).unwrap().into_iter().find(|slot| matches!(slot.kind, SlotKind::Custodians { .. }))?;
+fn root_number_unlocked_by_shares_and_hsm(cluster: &TestCluster, key: u8) -> Option<u32> {
+    let head = cluster.config_chain().head().unwrap().config.clone();
+    let shares = read_slots(&cluster.records)
+        .unwrap()
+        .into_iter()
+        .find(|slot| matches!(slot.kind, SlotKind::Custodians { .. }))?;
     let theirs = shares.unlock_half(&cluster.slot_kek(shares.number), &cluster.lineage)?;
-    slots_beside_custodians(slots(&cluster.records).unwrap(), NODE).iter().find_map(|slot| {
-        let (locked, context) = slot.lock(&cluster.lineage);
-        let half = slot.unlock_half_with(&hsm(key, &locked, &context), &cluster.lineage)?;
-        theirs.with(&half, &cluster.lineage, &head.root_commitment).map(|root| root.number())
+    hsm_half_slots(read_slots(&cluster.records).unwrap(), NODE).iter().find_map(|slot| {
+        let (locked, context) = slot.locked_seed_and_context(&cluster.lineage);
+        let half = slot.unlock_half_with_seed(&fake_hsm_xor(key, &locked, &context), &cluster.lineage)?;
+        theirs.combine(&half, &cluster.lineage, &head.root_commitment).map(|root| root.number())
     })
 }
 
-fn requires(cluster: &mut TestCluster, both: bool, root: &Root) -> Result<u64, Error> {
-    let (mut luck, permit, next) = (cluster.luck(), cluster.permit(Cluster), given(root));
-    let decision = require_slots(&cluster.txn_ctx(), permit, (both, &next), TxnMetadata::default(), &mut luck)?;
-    takes(cluster, &decision.txn);
-    renews(cluster, root);
+fn apply_slot_requirement(cluster: &mut TestCluster, both: bool, root: &RootKey) -> Result<u64, Error> {
+    let (mut drbg, permit, next) = (cluster.fork_drbg(), cluster.admin_permit(Cluster), next_root_on_node_1(root));
+    let decision = set_slot_requirement(&cluster.txn_ctx(), permit, (both, &next), TxnMetadata::default(), &mut drbg)?;
+    check_and_apply(cluster, &decision.txn);
+    reload_keyring(cluster, root);
     Ok(decision.outcome)
 }
 
 /// A cluster of two nodes with HSMs, in which unsealing needs custodians and an HSM.
-fn together() -> (TestCluster, Root) {
-    let mut cluster = TestCluster::founded();
-    cluster.grow(2);
-    let slot = made(&mut cluster, 7);
-    adds(&mut cluster, &slot).unwrap();
-    let next = Root::new(2, Secret32::copy_from(&[2; 32]).unwrap());
-    let alone = requires(&mut cluster, true, &next);
+fn cluster_requiring_custodians_and_hsm() -> (TestCluster, RootKey) {
+    let mut cluster = TestCluster::new();
+    cluster.add_learner(2);
+    let slot = new_local_hsm_slot(&mut cluster, 7);
+    apply_add_slot(&mut cluster, &slot).unwrap();
+    let next = RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap());
+    let alone = apply_slot_requirement(&mut cluster, true, &next);
     assert_eq!(alone, Err(InvalidRequest::LastHsm.into()), "losing the only HSM would lose all keys");
-    let slot = made_by(&mut cluster, NodeId(2), 8);
-    adds(&mut cluster, &slot).unwrap();
-    assert_eq!(requires(&mut cluster, true, &next), Ok(2));
+    let slot = new_hsm_slot(&mut cluster, NodeId(2), 8);
+    apply_add_slot(&mut cluster, &slot).unwrap();
+    assert_eq!(apply_slot_requirement(&mut cluster, true, &next), Ok(2));
     (cluster, next)
 }
 
 #[test]
-fn one_hsm_of_two_nodes_is_one() {
-    let (cluster, _) = together();
-    let all = slots(&cluster.records).unwrap();
+fn hsm_shared_by_two_nodes_counts_once() {
+    let (cluster, _) = cluster_requiring_custodians_and_hsm();
+    let all = read_slots(&cluster.records).unwrap();
     let two = |first: &[u32], second: &[u32]| {
         has_two_hsms(&all, &[(NODE, first.to_vec()), (NodeId(2), second.to_vec()), (NodeId(3), vec![])])
     };
@@ -197,106 +227,149 @@ fn one_hsm_of_two_nodes_is_one() {
 }
 
 #[test]
-fn where_it_takes_both_neither_custodians_nor_hsms_open_alone() {
-    let (mut cluster, next) = together();
-    let head = cluster.chain().head().unwrap().header.clone();
-    let custodians = slots(&cluster.records).unwrap().remove(0);
+fn when_both_are_required_neither_custodians_nor_hsms_unlock_alone() {
+    let (mut cluster, next) = cluster_requiring_custodians_and_hsm();
+    let head = cluster.config_chain().head().unwrap().config.clone();
+    let custodians = read_slots(&cluster.records).unwrap().remove(0);
     assert!(custodians.unlock(&cluster.slot_kek(1), &cluster.lineage, &head.root_commitment).is_none());
-    assert_eq!((opens(&cluster, 7), opens(&cluster, 8)), (None, None));
-    assert_eq!((opens_with_custodians(&cluster, 7), opens_with_custodians(&cluster, 8)), (Some(2), Some(2)));
-    assert_eq!(opens_with_custodians(&cluster, 9), None);
-    let mut luck = cluster.luck();
-    let third = new_slot(&mut cluster, NodeId(2), 9, &next);
-    let added =
-        add_slot(&cluster.txn_ctx(), cluster.permit(Cluster), (&third, &next), TxnMetadata::default(), &mut luck)
-            .unwrap();
-    takes(&mut cluster, &added.txn);
-    renews(&mut cluster, &next);
+    assert_eq!((root_number_unlocked_by_hsm(&cluster, 7), root_number_unlocked_by_hsm(&cluster, 8)), (None, None));
     assert_eq!(
-        [7, 8, 9].map(|key| opens_with_custodians(&cluster, key)),
+        (root_number_unlocked_by_shares_and_hsm(&cluster, 7), root_number_unlocked_by_shares_and_hsm(&cluster, 8)),
+        (Some(2), Some(2))
+    );
+    assert_eq!(root_number_unlocked_by_shares_and_hsm(&cluster, 9), None);
+    let mut drbg = cluster.fork_drbg();
+    let third = new_hsm_slot_for_root(&mut cluster, NodeId(2), 9, &next);
+    let added =
+        add_slot(&cluster.txn_ctx(), cluster.admin_permit(Cluster), (&third, &next), TxnMetadata::default(), &mut drbg)
+            .unwrap();
+    check_and_apply(&mut cluster, &added.txn);
+    reload_keyring(&mut cluster, &next);
+    assert_eq!(
+        [7, 8, 9].map(|key| root_number_unlocked_by_shares_and_hsm(&cluster, key)),
         [Some(2); 3],
         "an added slot gets a half too"
     );
-    assert_eq!(opens(&cluster, 9), None);
-    let last = Root::new(3, Secret32::copy_from(&[3; 32]).unwrap());
-    assert_eq!(requires(&mut cluster, false, &last), Ok(3));
-    assert_eq!(([7, 8, 9].map(|key| opens(&cluster, key)), root(&cluster).number()), ([Some(3); 3], 3));
+    assert_eq!(root_number_unlocked_by_hsm(&cluster, 9), None);
+    let last = RootKey::new(3, Secret32::copy_from(&[3; 32]).unwrap());
+    assert_eq!(apply_slot_requirement(&mut cluster, false, &last), Ok(3));
+    assert_eq!(
+        ([7, 8, 9].map(|key| root_number_unlocked_by_hsm(&cluster, key)), unlock_root_with_shares(&cluster).number()),
+        ([Some(3); 3], 3)
+    );
 }
 
 #[test]
-fn where_it_takes_both_the_hsms_of_two_nodes_stay() {
-    let (mut cluster, _) = together();
-    let (mut luck, next) = (cluster.luck(), given(&Root::new(3, Secret32::copy_from(&[3; 32]).unwrap())));
-    let few = |refused: Result<(), Error>| refused == Err(InvalidRequest::LastHsm.into());
-    let removed =
-        remove_slot(&cluster.txn_ctx(), cluster.permit(Cluster), ((2, NODE), &next), TxnMetadata::default(), &mut luck)
-            .map(drop);
-    assert!(few(removed));
-    let left =
-        retire_member(&cluster.txn_ctx(), cluster.permit(Cluster), NodeId(2), &next, TxnMetadata::default(), &mut luck);
-    assert!(few(left.map(drop)), "the HSM's node cannot be retired either");
-}
-
-#[test]
-fn who_leaves_takes_the_slots_of_its_hsm_along() {
-    let mut cluster = TestCluster::founded();
-    cluster.grow(2);
-    for (node, key) in [(NODE, 7), (NodeId(2), 8)] {
-        let slot = made_by(&mut cluster, node, key);
-        adds(&mut cluster, &slot).unwrap();
-    }
-    let (mut luck, root) = (cluster.luck(), Root::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
+fn when_both_are_required_the_last_two_hsms_cannot_be_removed() {
+    let (mut cluster, _) = cluster_requiring_custodians_and_hsm();
+    let (mut drbg, next) =
+        (cluster.fork_drbg(), next_root_on_node_1(&RootKey::new(3, Secret32::copy_from(&[3; 32]).unwrap())));
+    let is_last_hsm_error = |refused: Result<(), Error>| refused == Err(InvalidRequest::LastHsm.into());
+    let removed = remove_slot(
+        &cluster.txn_ctx(),
+        cluster.admin_permit(Cluster),
+        ((2, NODE), &next),
+        TxnMetadata::default(),
+        &mut drbg,
+    )
+    .map(drop);
+    assert!(is_last_hsm_error(removed));
     let left = retire_member(
         &cluster.txn_ctx(),
-        cluster.permit(Cluster),
+        cluster.admin_permit(Cluster),
         NodeId(2),
-        &given(&root),
+        &next,
         TxnMetadata::default(),
-        &mut luck,
+        &mut drbg,
     );
-    takes(&mut cluster, &left.unwrap().txn);
-    renews(&mut cluster, &root);
-    assert_eq!((opens(&cluster, 7), opens(&cluster, 8), cluster.keyring.slots().len()), (Some(2), None, 2));
+    assert!(is_last_hsm_error(left.map(drop)), "the HSM's node cannot be retired either");
 }
 
 #[test]
-fn new_shares_open_with_an_hsm_too_where_it_takes_both() {
-    let (mut cluster, _) = together();
-    let (mut luck, req) = (
-        cluster.luck(),
-        ReshareRequest { threshold: 2, custodians: vec![keys("alice"), keys("bob")], few_spares: true },
+fn retiring_a_member_removes_its_hsm_slots() {
+    let mut cluster = TestCluster::new();
+    cluster.add_learner(2);
+    for (node, key) in [(NODE, 7), (NodeId(2), 8)] {
+        let slot = new_hsm_slot(&mut cluster, node, key);
+        apply_add_slot(&mut cluster, &slot).unwrap();
+    }
+    let (mut drbg, root) = (cluster.fork_drbg(), RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
+    let left = retire_member(
+        &cluster.txn_ctx(),
+        cluster.admin_permit(Cluster),
+        NodeId(2),
+        &next_root_on_node_1(&root),
+        TxnMetadata::default(),
+        &mut drbg,
     );
-    let begun =
-        begin_resharing(&cluster.txn_ctx(), cluster.permit(Cluster), &req, TxnMetadata::default(), &mut luck).unwrap();
-    cluster.apply(&begun.txn).unwrap();
-    super::super::reshare::tests::agreed(&mut cluster, &begun.outcome);
-    let next = Root::new(3, Secret32::copy_from(&[3; 32]).unwrap());
-    let txn = finish_resharing(&cluster.txn_ctx(), &given(&next), &mut luck).unwrap().expect("no signature is missing");
-    takes(&mut cluster, &txn);
-    assert!(slots(&cluster.records).unwrap().iter().all(|slot| slot.half));
+    check_and_apply(&mut cluster, &left.unwrap().txn);
+    reload_keyring(&mut cluster, &root);
+    assert_eq!(
+        (
+            root_number_unlocked_by_hsm(&cluster, 7),
+            root_number_unlocked_by_hsm(&cluster, 8),
+            cluster.keyring.slots().len()
+        ),
+        (Some(2), None, 2)
+    );
 }
 
 #[test]
-fn an_hsm_may_come_while_new_shares_are_on_their_way() {
-    let mut cluster = TestCluster::founded();
-    let (mut luck, req) = (
-        cluster.luck(),
-        ReshareRequest { threshold: 2, custodians: vec![keys("alice"), keys("bob")], few_spares: true },
+fn resharing_keeps_half_slots_when_both_are_required() {
+    let (mut cluster, _) = cluster_requiring_custodians_and_hsm();
+    let (mut drbg, req) = (
+        cluster.fork_drbg(),
+        ReshareRequest {
+            threshold: 2,
+            custodians: vec![custodian_keys("alice"), custodian_keys("bob")],
+            allow_few_spares: true,
+        },
     );
     let begun =
-        begin_resharing(&cluster.txn_ctx(), cluster.permit(Cluster), &req, TxnMetadata::default(), &mut luck).unwrap();
+        begin_resharing(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)
+            .unwrap();
     cluster.apply(&begun.txn).unwrap();
-    let slot = made(&mut cluster, 7);
-    assert_eq!(adds(&mut cluster, &slot), Ok(3), "2 is that of the new shares");
-    super::super::reshare::tests::agreed(&mut cluster, &begun.outcome);
-    let next = Root::new(2, Secret32::copy_from(&[2; 32]).unwrap());
-    let txn = finish_resharing(&cluster.txn_ctx(), &given(&next), &mut luck).unwrap().expect("no signature is missing");
-    takes(&mut cluster, &txn);
-    renews(&mut cluster, &next);
-    let numbers = slots(&cluster.records).unwrap().iter().map(|slot| slot.number).collect::<Vec<_>>();
-    assert_eq!((numbers, opens(&cluster, 7)), (vec![2, 3], Some(2)));
+    super::super::reshare::tests::collect_all_signatures(&mut cluster, &begun.outcome);
+    let next = RootKey::new(3, Secret32::copy_from(&[3; 32]).unwrap());
+    let txn = finish_resharing(&cluster.txn_ctx(), &next_root_on_node_1(&next), &mut drbg)
+        .unwrap()
+        .expect("no signature is missing");
+    check_and_apply(&mut cluster, &txn);
+    assert!(read_slots(&cluster.records).unwrap().iter().all(|slot| slot.holds_half));
 }
 
-fn keys(name: &str) -> CustodianKeys {
-    CustodianKeys::sworn(custodian(name), format!("age1{name}"), &own_key(&custodian(name)))
+#[test]
+fn hsm_slot_can_be_added_during_a_resharing() {
+    let mut cluster = TestCluster::new();
+    let (mut drbg, req) = (
+        cluster.fork_drbg(),
+        ReshareRequest {
+            threshold: 2,
+            custodians: vec![custodian_keys("alice"), custodian_keys("bob")],
+            allow_few_spares: true,
+        },
+    );
+    let begun =
+        begin_resharing(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)
+            .unwrap();
+    cluster.apply(&begun.txn).unwrap();
+    let slot = new_local_hsm_slot(&mut cluster, 7);
+    assert_eq!(apply_add_slot(&mut cluster, &slot), Ok(3), "2 is that of the new shares");
+    super::super::reshare::tests::collect_all_signatures(&mut cluster, &begun.outcome);
+    let next = RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap());
+    let txn = finish_resharing(&cluster.txn_ctx(), &next_root_on_node_1(&next), &mut drbg)
+        .unwrap()
+        .expect("no signature is missing");
+    check_and_apply(&mut cluster, &txn);
+    reload_keyring(&mut cluster, &next);
+    let numbers = read_slots(&cluster.records).unwrap().iter().map(|slot| slot.number).collect::<Vec<_>>();
+    assert_eq!((numbers, root_number_unlocked_by_hsm(&cluster, 7)), (vec![2, 3], Some(2)));
+}
+
+fn custodian_keys(name: &str) -> CustodianKeys {
+    CustodianKeys::with_signed_duties(
+        custodian_identity(name),
+        format!("age1{name}"),
+        &custodian_signing_key(&custodian_identity(name)),
+    )
 }

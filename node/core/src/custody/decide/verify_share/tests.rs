@@ -3,10 +3,14 @@
 use super::*;
 use crate::crypto::sign;
 use crate::custody::ceremony::ShareRefused;
-use crate::custody::decide::reshare::tests::{agreed, begins, loses_the_role, swaps};
-use crate::custody::key_slot::Root;
-use crate::custody::transcript::tests::opening;
-use crate::decide::test_cluster::{CUSTODIANS, TestCluster, custodian, name, own_key, request};
+use crate::custody::decide::reshare::tests::{
+    apply_begin_resharing, apply_share_swap, collect_all_signatures, remove_custodian_role,
+};
+use crate::custody::key_slot::RootKey;
+use crate::custody::transcript::tests::run_ceremony_for_transcript;
+use crate::decide::test_cluster::{
+    CUSTODIANS, TestCluster, acme_key_name, custodian_identity, custodian_signing_key, request_metadata,
+};
 use crate::decide::{CreateKeyRequest, create_key};
 use crate::key::{Algorithm, Labels};
 use crate::name::Signature;
@@ -14,132 +18,166 @@ use crate::policy::Cluster;
 use crate::secret::Secret32;
 
 /// The request of the holder with that index, signed for `time`.
-fn signed(cluster: &TestCluster, holder: usize, time: UnixMs) -> ProveShareRequest {
-    let Shares { custodians, .. } = shares(&cluster.records).unwrap();
-    let (share, who) = (&cluster.found[holder].share, custodian(CUSTODIANS[holder]));
-    let matter = share_verification::matter(&cluster.lineage, &custodians, time);
-    ProveShareRequest { time, proof: Consent::sign(&matter, share, &who, |word| sign(&own_key(&who), word)) }
+fn signed_proof_request(cluster: &TestCluster, holder: usize, time: UnixMs) -> ProveShareRequest {
+    let ShareStatus { custodians, .. } = read_share_status(&cluster.records).unwrap();
+    let (share, who) = (&cluster.dealt_shares[holder].share, custodian_identity(CUSTODIANS[holder]));
+    let subject = share_verification::digest_to_sign(&cluster.lineage, &custodians, time);
+    ProveShareRequest {
+        time,
+        proof: Consent::sign(&subject, share, &who, |message| sign(&custodian_signing_key(&who), message)),
+    }
 }
 
-fn proves(cluster: &mut TestCluster, who: &str, req: &ProveShareRequest) -> Result<Shares, Option<ShareWhy>> {
-    let (mut luck, permit) = (cluster.luck(), cluster.judged(&custodian(who).to_string(), Cluster).unwrap());
-    let decided = prove_share(&cluster.txn_ctx(), permit, req, request(1, who), &mut luck);
+fn apply_share_proof(
+    cluster: &mut TestCluster,
+    who: &str,
+    req: &ProveShareRequest,
+) -> Result<ShareStatus, Option<ShareRefusalReason>> {
+    let (mut drbg, permit) =
+        (cluster.fork_drbg(), cluster.try_permit_for(&custodian_identity(who).to_string(), Cluster).unwrap());
+    let decided = prove_share(&cluster.txn_ctx(), permit, req, request_metadata(1, who), &mut drbg);
     let decision = decided.map_err(|refused| match refused {
-        Error::InvalidRequest(InvalidRequest::Share(ShareRefused { why, .. })) => Some(why),
+        Error::InvalidRequest(InvalidRequest::Share(ShareRefused { reason, .. })) => Some(reason),
         _ => None,
     })?;
     cluster.apply(&decision.txn).unwrap();
     Ok(decision.outcome)
 }
 
-fn last(cluster: &TestCluster) -> Vec<Option<UnixMs>> {
-    let Shares { custodians, proven, .. } = shares(&cluster.records).unwrap();
-    custodians.holders.iter().map(|holder| proven.last(holder.index)).collect()
+fn last_proven_times(cluster: &TestCluster) -> Vec<Option<UnixMs>> {
+    let ShareStatus { custodians, proven, .. } = read_share_status(&cluster.records).unwrap();
+    custodians.holders.iter().map(|holder| proven.last_proven_at(holder.index)).collect()
 }
 
 #[test]
-fn the_cluster_remembers_when_each_share_was_proven() {
-    let mut cluster = TestCluster::founded();
-    assert_eq!(last(&cluster), [None; 5], "no share was proven since init");
+fn cluster_records_when_each_share_was_proven() {
+    let mut cluster = TestCluster::new();
+    assert_eq!(last_proven_times(&cluster), [None; 5], "no share was proven since init");
     let begun = cluster.now;
-    let req = signed(&cluster, 3, begun);
-    assert!(proves(&mut cluster, "dave", &req).is_ok());
-    let req = signed(&cluster, 0, begun);
-    assert!(proves(&mut cluster, "alice", &req).is_ok());
+    let req = signed_proof_request(&cluster, 3, begun);
+    assert!(apply_share_proof(&mut cluster, "dave", &req).is_ok());
+    let req = signed_proof_request(&cluster, 0, begun);
+    assert!(apply_share_proof(&mut cluster, "alice", &req).is_ok());
     cluster.now = begun.plus_ms(5_000);
-    let req = signed(&cluster, 3, begun);
-    assert!(proves(&mut cluster, "dave", &req).is_ok());
-    assert_eq!(last(&cluster), [Some(begun), None, None, Some(cluster.now), None]);
+    let req = signed_proof_request(&cluster, 3, begun);
+    assert!(apply_share_proof(&mut cluster, "dave", &req).is_ok());
+    assert_eq!(last_proven_times(&cluster), [Some(begun), None, None, Some(cluster.now), None]);
 }
 
 #[test]
-fn no_key_is_made_before_every_custodian_has_shown_their_share() {
-    let mut cluster = TestCluster::founded_with(false);
-    let mut luck = cluster.luck();
-    let mut makes = |cluster: &TestCluster| {
+fn key_creation_is_refused_until_every_share_is_proven() {
+    let mut cluster = TestCluster::with_unverified_shares_allowed(false);
+    let mut drbg = cluster.fork_drbg();
+    let mut try_create_key = |cluster: &TestCluster| {
         let req = CreateKeyRequest {
             algorithm: Algorithm::Aes256Gcm,
             labels: Labels::default(),
             options: Default::default(),
         };
-        create_key(&cluster.txn_ctx(), cluster.permit(name("invoices")), req, TxnMetadata::default(), &mut luck)
-            .map(drop)
+        create_key(
+            &cluster.txn_ctx(),
+            cluster.admin_permit(acme_key_name("invoices")),
+            req,
+            TxnMetadata::default(),
+            &mut drbg,
+        )
+        .map(drop)
     };
     for (holder, who) in CUSTODIANS.iter().enumerate() {
-        assert_eq!(makes(&cluster), Err(InvalidRequest::SharesUnproven(5 - holder).into()));
-        let req = signed(&cluster, holder, cluster.now);
-        assert!(proves(&mut cluster, who, &req).is_ok());
+        assert_eq!(try_create_key(&cluster), Err(InvalidRequest::SharesUnproven(5 - holder).into()));
+        let req = signed_proof_request(&cluster, holder, cluster.now);
+        assert!(apply_share_proof(&mut cluster, who, &req).is_ok());
     }
-    assert_eq!(makes(&cluster), Ok(()));
-    assert_eq!(makes(&TestCluster::founded_with(true)), Ok(()), "init allowed unverified shares");
+    assert_eq!(try_create_key(&cluster), Ok(()));
+    assert_eq!(
+        try_create_key(&TestCluster::with_unverified_shares_allowed(true)),
+        Ok(()),
+        "init allowed unverified shares"
+    );
 }
 
 #[test]
-fn nobody_shows_a_share_that_they_do_not_have() {
-    let mut cluster = TestCluster::founded();
-    let (now, req) = (cluster.now, signed(&cluster, 0, cluster.now));
+fn share_proof_is_refused_if_forged_stale_or_from_another_holder() {
+    let mut cluster = TestCluster::new();
+    let (now, req) = (cluster.now, signed_proof_request(&cluster, 0, cluster.now));
     let before = cluster.fingerprint();
-    assert_eq!(proves(&mut cluster, "bob", &req), Err(Some(ShareWhy::NotTheHolder)));
-    let under = |index| ProveShareRequest { time: now, proof: Consent { index, ..req.proof.clone() } };
-    assert_eq!(proves(&mut cluster, "bob", &under(2)), Err(Some(ShareWhy::WrongProof)));
-    assert_eq!(proves(&mut cluster, "bob", &under(9)), Err(Some(ShareWhy::WrongIndex)));
+    assert_eq!(apply_share_proof(&mut cluster, "bob", &req), Err(Some(ShareRefusalReason::NotTheHolder)));
+    let request_with_index = |index| ProveShareRequest { time: now, proof: Consent { index, ..req.proof.clone() } };
+    assert_eq!(
+        apply_share_proof(&mut cluster, "bob", &request_with_index(2)),
+        Err(Some(ShareRefusalReason::WrongProof))
+    );
+    assert_eq!(
+        apply_share_proof(&mut cluster, "bob", &request_with_index(9)),
+        Err(Some(ShareRefusalReason::WrongIndex))
+    );
     let (by_share, by_hand) = (req.proof.clone(), req.proof.clone());
-    for proof in [Consent { signature: Signature([7; 64]), ..by_share }, Consent { own: Signature([7; 64]), ..by_hand }]
-    {
+    for proof in [
+        Consent { signature: Signature([7; 64]), ..by_share },
+        Consent { own_key_signature: Signature([7; 64]), ..by_hand },
+    ] {
         assert_eq!(
-            proves(&mut cluster, "alice", &ProveShareRequest { time: now, proof }),
-            Err(Some(ShareWhy::WrongProof))
+            apply_share_proof(&mut cluster, "alice", &ProveShareRequest { time: now, proof }),
+            Err(Some(ShareRefusalReason::WrongProof))
         );
     }
     let other = ProveShareRequest { time: now.plus_ms(1), ..req.clone() };
-    assert_eq!(proves(&mut cluster, "alice", &other), Err(Some(ShareWhy::WrongProof)), "signed for another moment");
-    cluster.now = now.plus_ms(REHEARSAL_MS + 1);
-    assert_eq!(proves(&mut cluster, "alice", &req), Err(Some(ShareWhy::Expired)), "signed long ago");
+    assert_eq!(
+        apply_share_proof(&mut cluster, "alice", &other),
+        Err(Some(ShareRefusalReason::WrongProof)),
+        "signed for another moment"
+    );
+    cluster.now = now.plus_ms(PROOF_TIME_SKEW_MS_MAX + 1);
+    assert_eq!(
+        apply_share_proof(&mut cluster, "alice", &req),
+        Err(Some(ShareRefusalReason::Expired)),
+        "signed long ago"
+    );
     assert_eq!(cluster.fingerprint(), before);
 }
 
 #[test]
-fn an_opening_shows_its_shares_and_new_ones_were_shown_when_they_came() {
-    let mut cluster = TestCluster::founded();
-    let mut luck = cluster.luck();
-    let first = opening(&cluster, &[1, 4, 0]);
-    let noted = note_opening(&cluster.txn_ctx(), &first, &mut luck).unwrap().unwrap();
-    cluster.apply(&noted).unwrap();
-    assert!(note_opening(&cluster.txn_ctx(), &first, &mut luck).unwrap().is_none(), "it is kept once");
+fn unseal_ceremony_and_resharing_mark_shares_as_proven() {
+    let mut cluster = TestCluster::new();
+    let mut drbg = cluster.fork_drbg();
+    let first = run_ceremony_for_transcript(&cluster, &[1, 4, 0]);
+    let txn = store_transcript(&cluster.txn_ctx(), &first, &mut drbg).unwrap().unwrap();
+    cluster.apply(&txn).unwrap();
+    assert!(store_transcript(&cluster.txn_ctx(), &first, &mut drbg).unwrap().is_none(), "it is kept once");
     let now = Some(cluster.now);
-    assert_eq!(last(&cluster), [now, now, None, None, now]);
-    let before = opening(&cluster, &[2, 3, 4]);
-    let reshared = begins(&mut cluster, 0, &[]).unwrap();
-    agreed(&mut cluster, &reshared);
-    let shown = Some(cluster.now);
+    assert_eq!(last_proven_times(&cluster), [now, now, None, None, now]);
+    let before = run_ceremony_for_transcript(&cluster, &[2, 3, 4]);
+    let reshared = apply_begin_resharing(&mut cluster, 0, &[]).unwrap();
+    collect_all_signatures(&mut cluster, &reshared);
+    let proven_at = Some(cluster.now);
     cluster.now = cluster.now.plus_ms(9);
-    swaps(&mut cluster, reshared, &Root::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
-    assert_eq!(last(&cluster), [shown; 5], "the time of the proof, not of the swap");
+    apply_share_swap(&mut cluster, reshared, &RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
+    assert_eq!(last_proven_times(&cluster), [proven_at; 5], "the time of the proof, not of the swap");
     cluster.now = cluster.now.plus_ms(9);
-    let noted = note_opening(&cluster.txn_ctx(), &before, &mut luck).unwrap().unwrap();
-    cluster.apply(&noted).unwrap();
-    assert_eq!(last(&cluster), [shown; 5], "the old shares open nothing now");
-    assert_eq!(transcripts(&cluster.records).len(), 2);
+    let txn = store_transcript(&cluster.txn_ctx(), &before, &mut drbg).unwrap().unwrap();
+    cluster.apply(&txn).unwrap();
+    assert_eq!(last_proven_times(&cluster), [proven_at; 5], "the old shares open nothing now");
+    assert_eq!(read_transcripts(&cluster.records).len(), 2);
 }
 
 #[test]
-fn the_share_of_somebody_who_is_no_custodian_any_more_does_not_count() {
-    let mut cluster = TestCluster::founded();
-    assert_eq!(shares(&cluster.records).unwrap().barred, BTreeSet::new());
-    loses_the_role(&mut cluster, "carol");
-    assert_eq!(shares(&cluster.records).unwrap().barred, BTreeSet::from([3]));
+fn share_is_barred_when_its_holder_loses_the_role() {
+    let mut cluster = TestCluster::new();
+    assert_eq!(read_share_status(&cluster.records).unwrap().barred, BTreeSet::new());
+    remove_custodian_role(&mut cluster, "carol");
+    assert_eq!(read_share_status(&cluster.records).unwrap().barred, BTreeSet::from([3]));
 }
 
 #[test]
-fn the_newest_openings_are_kept() {
-    let mut cluster = TestCluster::founded();
-    let (mut luck, mut one) = (cluster.luck(), opening(&cluster, &[0, 1, 2]));
+fn only_the_newest_transcripts_are_kept() {
+    let mut cluster = TestCluster::new();
+    let (mut drbg, mut one) = (cluster.fork_drbg(), run_ceremony_for_transcript(&cluster, &[0, 1, 2]));
     for nth in 0..=TRANSCRIPTS_MAX as u64 {
         one.ceremony.key.opened = UnixMs(nth);
-        let noted = note_opening(&cluster.txn_ctx(), &one, &mut luck).unwrap().unwrap();
-        cluster.apply(&noted).unwrap();
+        let txn = store_transcript(&cluster.txn_ctx(), &one, &mut drbg).unwrap().unwrap();
+        cluster.apply(&txn).unwrap();
     }
-    let mut kept: Vec<u64> = transcripts(&cluster.records).iter().map(|one| one.ceremony.key.opened.0).collect();
+    let mut kept: Vec<u64> = read_transcripts(&cluster.records).iter().map(|one| one.ceremony.key.opened.0).collect();
     kept.sort_unstable();
     assert_eq!(kept, (1..=TRANSCRIPTS_MAX as u64).collect::<Vec<_>>());
 }

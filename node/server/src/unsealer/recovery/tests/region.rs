@@ -3,157 +3,173 @@
 use super::*;
 use claviger_core::decide::MemberRoleRequest;
 use claviger_core::feature_level::FeatureLevel;
-use claviger_core::member_list::Role;
+use claviger_core::member_list::MemberRole;
 
 /// Longest wait for a change that must reach several nodes.
-const HEARD_WITHIN: Duration = Duration::from_secs(120);
+const PROPAGATION_WAIT: Duration = Duration::from_secs(120);
 
-async fn comes_about(what: &str, there: impl Fn() -> bool) {
-    let until = runtime::now() + HEARD_WITHIN;
-    while !there() {
+async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let until = runtime::now() + PROPAGATION_WAIT;
+    while !condition() {
         assert!(until.remaining() > Duration::ZERO, "{what}");
         runtime::sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// Every node votes, is open, and has a slot for its HSM.
-async fn attended() -> TestCluster {
-    let cluster = TestCluster::founded_with(&[1, 2, 3], false, false).await;
-    opens(&cluster, &cluster.node(1)).await.unwrap();
-    comes_about("all are open", || (1..=3).all(|n| cluster.node(n).is_open())).await;
+async fn open_cluster_with_hsm_slots() -> TestCluster {
+    let cluster = TestCluster::initialized_with_options(&[1, 2, 3], false, false).await;
+    unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
+    wait_until("all are open", || (1..=3).all(|n| cluster.node(n).is_open())).await;
     for n in 1..=3 {
         let node = cluster.node(n);
-        let ctx = node.service().ctx(Some(&cluster.admin.der), Operation::AddSlot);
+        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::AddSlot);
         node.unsealer().add_slot(&ctx, (NodeId(n), None)).await.unwrap();
     }
     cluster
 }
 
 /// The same, but only node 1 votes.
-async fn followed() -> TestCluster {
-    let cluster = attended().await;
+async fn cluster_with_single_voter() -> TestCluster {
+    let cluster = open_cluster_with_hsm_slots().await;
     for n in [3, 2] {
         let node = cluster.node(1);
-        let ctx = node.service().ctx(Some(&cluster.admin.der), Operation::SetMemberRole);
-        let req = || (MemberRoleRequest::one(NodeId(n), Role::Learner, None), None);
-        let until = runtime::now() + HEARD_WITHIN;
-        while let Err(why) = node.membership().set_member_role(&ctx, req()).await {
-            assert!(why == UnavailableReason::Moving.into() && until.remaining() > Duration::ZERO, "{why:?}");
+        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::SetMemberRole);
+        let req = || (MemberRoleRequest::for_one_node(NodeId(n), MemberRole::Learner, None), None);
+        let until = runtime::now() + PROPAGATION_WAIT;
+        while let Err(error) = node.membership().set_member_role(&ctx, req()).await {
+            assert!(
+                error == UnavailableReason::MembersChanging.into() && until.remaining() > Duration::ZERO,
+                "{error:?}"
+            );
             runtime::sleep(Duration::from_secs(1)).await;
         }
     }
     let follows = |n: u64| {
         let ledger = cluster.node(n).ledger().clone();
-        ledger.status().votes == [BTreeSet::from([NodeId(1)])]
-            && FeatureLevel::of(&ledger.view()) == FeatureLevel::SUPPORTED
+        ledger.status().voter_sets == [BTreeSet::from([NodeId(1)])]
+            && FeatureLevel::from_view(&ledger.view()) == FeatureLevel::SUPPORTED
     };
-    comes_about("node 1 alone votes", || (1..=3).all(follows)).await;
+    wait_until("node 1 alone votes", || (1..=3).all(follows)).await;
     cluster
 }
 
 /// The two remaining nodes, the one with the longer log first.
-fn longer_first(cluster: &TestCluster) -> (u64, u64) {
+fn survivors_by_log_length(cluster: &TestCluster) -> (u64, u64) {
     let end = |n: u64| cluster.node(n).ledger().log_end();
     if end(2) >= end(3) { (2, 3) } else { (3, 2) }
 }
 
 #[test]
-fn two_that_followed_go_on_together_and_their_hsms_open_them() {
-    simulate(async {
-        let cluster = followed().await;
+fn two_learners_recover_together_and_are_opened_without_shares() {
+    run_with_paused_clock(async {
+        let cluster = cluster_with_single_voter().await;
         cluster.kill(1);
-        let (survivor, other) = longer_first(&cluster);
-        let recovery = cluster.begins_with(survivor, &[other]).await.unwrap();
-        assert!(recovery.reach.is_some_and(|reach| reach.revision > 0));
-        cluster.consents(survivor, 0, &recovery).await.unwrap();
-        assert!(wanted(cluster.begins(survivor).await).contains("custodians are signing"), "their signatures are kept");
-        assert!(cluster.consents(survivor, 1, &recovery).await.unwrap().given);
-        assert!(cluster.node(survivor).ended().await.why.contains("the custodians have given their mandate"));
+        let (survivor, other) = survivors_by_log_length(&cluster);
+        let recovery = cluster.begin_recovery_with_staying(survivor, &[other]).await.unwrap();
+        assert!(recovery.recency.is_some_and(|reach| reach.revision > 0));
+        cluster.sign_mandate(survivor, 0, &recovery).await.unwrap();
+        assert!(
+            refusal_message(cluster.begin_recovery(survivor).await).contains("custodians are signing"),
+            "their signatures are kept"
+        );
+        assert!(cluster.sign_mandate(survivor, 1, &recovery).await.unwrap().is_complete);
+        assert!(
+            cluster.node(survivor).wait_for_exit().await.reason.contains("the custodians have given their mandate")
+        );
         cluster.kill(survivor);
-        let node = cluster.start(survivor).await;
-        comes_about("its HSM opens it", || node.is_open()).await;
+        let node = cluster.start_node(survivor).await;
+        wait_until("its HSM opens it", || node.is_open()).await;
         let follower = cluster.node(other);
-        comes_about("the other one follows", || follower.ledger().chain().generation() == 2).await;
-        follower.ledger().read_index(LIMIT).await.unwrap();
+        wait_until("the other one follows", || follower.ledger().config_chain().generation() == 2).await;
+        follower.ledger().read_index(TEST_TIMEOUT).await.unwrap();
         assert!(follower.is_open(), "it never was sealed");
-        let roster = node.ledger().roster().unwrap();
-        assert_eq!(roster.voters(), [NodeId(survivor)].into());
-        assert_eq!(roster.present(), [survivor, other].map(NodeId).into());
-        let back = cluster.start(1).await;
-        assert!(back.ended().await.why.contains("was removed from its cluster"));
+        let member_list = node.ledger().member_list().unwrap();
+        assert_eq!(member_list.voters(), [NodeId(survivor)].into());
+        assert_eq!(member_list.active_nodes(), [survivor, other].map(NodeId).into());
+        let back = cluster.start_node(1).await;
+        assert!(back.wait_for_exit().await.reason.contains("was removed from its cluster"));
     });
 }
 
 #[test]
-fn refuses_to_let_nodes_stay_that_do_not_answer_or_could_not() {
-    simulate(async {
-        let cluster = followed().await;
-        assert!(wanted(cluster.begins_with(2, &[3]).await).contains("most nodes of the cluster still answer"));
+fn refuses_staying_nodes_that_are_silent_or_not_other_members() {
+    run_with_paused_clock(async {
+        let cluster = cluster_with_single_voter().await;
+        assert!(
+            refusal_message(cluster.begin_recovery_with_staying(2, &[3]).await)
+                .contains("most nodes of the cluster still answer")
+        );
         for wrong in [2, 9] {
-            assert!(wanted(cluster.begins_with(2, &[wrong]).await).contains("is no other member"));
+            assert!(
+                refusal_message(cluster.begin_recovery_with_staying(2, &[wrong]).await).contains("is no other member")
+            );
         }
         cluster.kill(1);
-        let (survivor, other) = longer_first(&cluster);
-        let recovery = cluster.begins_with(survivor, &[other]).await.unwrap();
+        let (survivor, other) = survivors_by_log_length(&cluster);
+        let recovery = cluster.begin_recovery_with_staying(survivor, &[other]).await.unwrap();
         cluster.kill(other);
-        assert!(wanted(cluster.consents(survivor, 0, &recovery).await).contains("does not answer"));
-        assert!(cluster.begins(survivor).await.is_ok(), "it can go on alone");
+        assert!(refusal_message(cluster.sign_mandate(survivor, 0, &recovery).await).contains("does not answer"));
+        assert!(cluster.begin_recovery(survivor).await.is_ok(), "it can go on alone");
     });
 }
 
 #[test]
 fn a_node_that_stays_can_be_restarted_while_custodians_sign() {
-    simulate(async {
-        let cluster = followed().await;
+    run_with_paused_clock(async {
+        let cluster = cluster_with_single_voter().await;
         cluster.kill(1);
-        let (survivor, other) = longer_first(&cluster);
-        let recovery = cluster.begins_with(survivor, &[other]).await.unwrap();
-        cluster.consents(survivor, 0, &recovery).await.unwrap();
+        let (survivor, other) = survivors_by_log_length(&cluster);
+        let recovery = cluster.begin_recovery_with_staying(survivor, &[other]).await.unwrap();
+        cluster.sign_mandate(survivor, 0, &recovery).await.unwrap();
         cluster.kill(other);
-        assert!(wanted(cluster.consents(survivor, 1, &recovery).await).contains("does not answer"));
-        let follower = cluster.start(other).await;
-        let until = runtime::now() + HEARD_WITHIN;
-        while let Err(why) = cluster.consents(survivor, 1, &recovery).await {
-            assert!(until.remaining() > Duration::ZERO, "{why:?}");
+        assert!(refusal_message(cluster.sign_mandate(survivor, 1, &recovery).await).contains("does not answer"));
+        let follower = cluster.start_node(other).await;
+        let until = runtime::now() + PROPAGATION_WAIT;
+        while let Err(error) = cluster.sign_mandate(survivor, 1, &recovery).await {
+            assert!(until.remaining() > Duration::ZERO, "{error:?}");
             runtime::sleep(Duration::from_secs(1)).await;
         }
-        cluster.node(survivor).ended().await;
+        cluster.node(survivor).wait_for_exit().await;
         cluster.kill(survivor);
-        cluster.start(survivor).await;
-        comes_about("its HSM opens it", || cluster.node(survivor).is_open()).await;
-        comes_about("the other one follows and is open", || follower.is_open()).await;
-        assert_eq!(follower.ledger().chain().generation(), 2);
+        cluster.start_node(survivor).await;
+        wait_until("its HSM opens it", || cluster.node(survivor).is_open()).await;
+        wait_until("the other one follows and is open", || follower.is_open()).await;
+        assert_eq!(follower.ledger().config_chain().generation(), 2);
     });
 }
 
 /// If the others do not answer for a moment, that must not end a living cluster.
 #[test]
-fn refuses_to_go_on_by_its_hsm_once_another_voter_was_back() {
-    simulate(async {
-        let cluster = attended().await;
+fn refuses_recovery_by_hsm_once_another_voter_was_back() {
+    run_with_paused_clock(async {
+        let cluster = open_cluster_with_hsm_slots().await;
         let survivor = cluster.leader();
         let others: Vec<u64> = (1..=3).filter(|n| *n != survivor).collect();
         others.iter().for_each(|n| cluster.kill(*n));
-        let recovery = cluster.begins(survivor).await.unwrap();
-        cluster.consents(survivor, 0, &recovery).await.unwrap();
-        assert!(cluster.consents(survivor, 1, &recovery).await.unwrap().given);
-        cluster.node(survivor).ended().await;
+        let recovery = cluster.begin_recovery(survivor).await.unwrap();
+        cluster.sign_mandate(survivor, 0, &recovery).await.unwrap();
+        assert!(cluster.sign_mandate(survivor, 1, &recovery).await.unwrap().is_complete);
+        cluster.node(survivor).wait_for_exit().await;
         cluster.kill(survivor);
-        cluster.start(others[0]).await;
-        let node = cluster.start(survivor).await;
-        comes_about("it leaves it to people", || node.unsealer().auto_unseal.waits_for_people()).await;
+        cluster.start_node(others[0]).await;
+        let node = cluster.start_node(survivor).await;
+        wait_until("it leaves it to people", || node.unsealer().auto_unseal.requires_custodians()).await;
         cluster.kill(others[0]);
-        runtime::sleep(HEARD_WITHIN).await;
-        assert_eq!((node.ledger().chain().generation(), node.is_open()), (1, false));
-        opens(&cluster, &node).await.unwrap();
-        assert_eq!((node.ledger().chain().generation(), node.is_open()), (2, true));
+        runtime::sleep(PROPAGATION_WAIT).await;
+        assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (1, false));
+        unseal_with_shares(&cluster, &node).await.unwrap();
+        assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (2, true));
     });
 }
 
 #[test]
-fn refuses_a_recovery_grant_with_others_while_members_may_run_the_first_release() {
-    simulate(async {
-        let cluster = TestCluster::founded().await;
-        assert!(wanted(cluster.begins_with(1, &[2]).await).contains("some members may run a release"));
+fn refuses_mandate_with_staying_nodes_while_members_may_run_first_release() {
+    run_with_paused_clock(async {
+        let cluster = TestCluster::initialized().await;
+        assert!(
+            refusal_message(cluster.begin_recovery_with_staying(1, &[2]).await)
+                .contains("some members may run a release")
+        );
     });
 }

@@ -1,0 +1,31 @@
+//! The call that a command exists to make. Some commands read first; a denial of that read would name the wrong right.
+
+use crate::args::Verb;
+use crate::{approval, custodian, key, key_slots, object, operator, role, security_key};
+use claviger_core::policy::Operation;
+
+/// None if the command needs no other right than its first call.
+pub fn for_verb(verb: &Verb) -> Option<Operation> {
+    Some(match verb {
+        Verb::Role(role::RoleVerb::Grant(_) | role::RoleVerb::Revoke(_) | role::RoleVerb::Set(_)) => Operation::SetRole,
+        Verb::Key(key::KeyVerb::Import(_)) => Operation::ImportKey,
+        Verb::Key(key::KeyVerb::Destroy(_)) => Operation::DestroyKeyVersion,
+        Verb::Sign(_) => Operation::Sign,
+        Verb::Verify(_) => Operation::Verify,
+        Verb::Decapsulate(_) => Operation::Decapsulate,
+        Verb::Object(object::ObjectVerb::Export(_)) => Operation::ExportObject,
+        Verb::Object(object::ObjectVerb::Revoke(_)) => Operation::RevokeObject,
+        Verb::Object(object::ObjectVerb::Destroy(_)) => Operation::DestroyObject,
+        Verb::Object(object::ObjectVerb::Restore(_)) => Operation::RestoreObject,
+        Verb::Approval(approval::ApprovalVerb::Sign(_)) => Operation::ApproveRequest,
+        Verb::SecurityKey(security_key::SecurityKeyVerb::Remove { .. }) => Operation::RemoveSecurityKey,
+        Verb::SecurityKey(security_key::SecurityKeyVerb::Require { .. }) => Operation::SetSecurityKeyPolicy,
+        Verb::Operator(operator::OperatorVerb::Slot(key_slots::SlotVerb::Remove(_))) => Operation::RemoveSlot,
+        Verb::Operator(operator::OperatorVerb::Refresh(_) | operator::OperatorVerb::Rekey(_)) => {
+            Operation::BeginResharing
+        }
+        Verb::Custodian(custodian::CustodianVerb::Offer(_)) => Operation::OfferShare,
+        Verb::Custodian(custodian::CustodianVerb::Rehearse(_)) => Operation::ProveShare,
+        _ => return None,
+    })
+}

@@ -1,0 +1,176 @@
+//! `claviger operator slot`: the key slots that can open the root key, beside the custodians' shares.
+
+use crate::confirm::confirm_at_terminal;
+use crate::failure::Failure;
+use crate::output::{CommandReport, format_table};
+use crate::settings::CliSettings;
+use clap::{Args, Subcommand, ValueEnum};
+use claviger_client::v1;
+use serde_json::{Value, json};
+
+pub const EXAMPLES: &str = "\
+Examples:
+  claviger operator slot add --addr 10.0.0.1:7001
+  claviger operator slot list
+  claviger operator slot require both
+  claviger operator slot remove 3";
+const REQUIRE_EXAMPLES: &str = "\
+`either`, the default: custodians open the cluster, and each HSM with a slot opens its node without them. `both`: custodians open the cluster only at \
+a node whose HSM has a slot and answers, and no HSM opens a node alone, so no node opens itself after a power cut. Each change also brings a new root \
+key, as `claviger operator rotate-root` does.
+
+With `both`, all keys are lost if the last of those HSMs is lost, however many shares there are. Two nodes must have \
+one; keep a copy of such an HSM's key in another token, in a safe.
+
+Examples:
+  claviger operator slot require both
+  claviger operator slot require either";
+const ADD_EXAMPLES: &str = "\
+Lets the HSM of the node in --addr open that node whenever it starts. A thief with the host, the HSM and its PIN \
+then has the keys. Custodians can still open the node, too. A node that was sealed by hand, and a cluster after \
+`seal --all`, stay sealed until custodians open them.
+
+Examples:
+  claviger operator slot add --addr 10.0.0.1:7001";
+const LIST_EXAMPLES: &str = "\
+Lists the slots. Each holds the root key, locked by the custodians' shares, by a node's HSM or by a key file. After \
+`seal --all` an HSM opens nothing until custodians have opened the cluster.
+
+Examples:
+  claviger operator slot list
+  claviger operator slot list --output json";
+const REMOVE_EXAMPLES: &str = "\
+Removes the slot of an HSM, and replaces the root key, as `claviger operator rotate-root` does: an old copy of the \
+slot then opens no newer data. `claviger operator remove` removes a node's slots, too. After a break-in at a host, \
+remove its slot, even if the host is clean again, and add another. An attacker who copied the old slot and the data \
+can still read that data: rotate the keys, too.
+
+Examples:
+  claviger operator slot remove 3";
+
+/// What is done with slots.
+#[derive(Subcommand)]
+pub enum SlotVerb {
+    /// Let a node's HSM open the node.
+    #[command(after_help = ADD_EXAMPLES)]
+    Add,
+    /// List the slots that hold the root key.
+    #[command(after_help = LIST_EXAMPLES)]
+    List,
+    /// Choose whether custodians and an HSM open the cluster together, or either.
+    #[command(after_help = REQUIRE_EXAMPLES)]
+    Require(SlotRequireArgs),
+    /// Remove the slot of an HSM.
+    #[command(after_help = REMOVE_EXAMPLES)]
+    Remove(SlotRemoveArgs),
+}
+
+/// What it takes.
+#[derive(Args)]
+pub struct SlotRequireArgs {
+    /// Custodians and an HSM, or one of them.
+    #[arg(value_name = "KIND")]
+    what: SlotRequirement,
+}
+
+/// Of custodians and HSMs.
+#[derive(Clone, Copy, ValueEnum)]
+enum SlotRequirement {
+    Both,
+    Either,
+}
+
+/// Which.
+#[derive(Args)]
+pub struct SlotRemoveArgs {
+    /// Its number, as `list` shows it.
+    #[arg(value_name = "N")]
+    slot: u32,
+    /// Remove the slot without asking.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub async fn run(verb: SlotVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    match verb {
+        SlotVerb::Add => add(settings).await,
+        SlotVerb::List => list(settings).await,
+        SlotVerb::Remove(args) => remove(&args, settings).await,
+        SlotVerb::Require(args) => set_requirement(args.what, settings).await,
+    }
+}
+
+async fn set_requirement(what: SlotRequirement, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let both = matches!(what, SlotRequirement::Both);
+    let answer = settings.client_for_slow_calls()?.require_slots(both).await?;
+    let text = match what {
+        SlotRequirement::Both => {
+            "from now on custodians open the cluster only at a node whose HSM answers, and no HSM opens a node alone"
+        }
+        SlotRequirement::Either => {
+            "from now on custodians open the cluster without an HSM, and each HSM with a slot opens its node alone"
+        }
+    };
+    let json = json!({ "both": both, "root": answer.root, "revision": answer.revision });
+    Ok(CommandReport::new(json, text.to_owned()))
+}
+
+async fn add(settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let nodes = settings.client_for_slow_calls()?.each();
+    let [(endpoint, node)] = &nodes[..] else {
+        return Err(Failure::new("the HSM of which node?").with_next_step("name it with --addr HOST:PORT"));
+    };
+    let answer = node.add_slot(node.seal_status().await?.node).await?;
+    let json = json!({ "slot": answer.slot, "revision": answer.revision });
+    Ok(CommandReport::new(json, format!("slot {}: from now on the HSM of {endpoint} opens that node", answer.slot)))
+}
+
+async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let slots = settings.client()?.slots().await?.slots;
+    let json = slots.iter().map(slot_json).collect::<Vec<_>>();
+    let text = format_table(&["slot", "locked by", "opens"], &slots.iter().map(slot_row).collect::<Vec<_>>());
+    Ok(CommandReport::new(json!({ "slots": json }), text))
+}
+
+fn slot_json(slot: &v1::Slot) -> Value {
+    json!({
+        "slot": slot.number, "kind": slot.kind, "node": slot.node, "opens": slot.opens, "share_epoch": slot.share_epoch,
+        "together": slot.together,
+    })
+}
+
+fn slot_row(slot: &v1::Slot) -> Vec<String> {
+    let by = match slot.kind.as_str() {
+        "custodians" => format!("custodians, share epoch {}", slot.share_epoch),
+        "hsm" => format!("the HSM of node {}", slot.node),
+        other => other.to_owned(),
+    };
+    let opens = match (slot.together, slot.kind.as_str()) {
+        (true, "custodians") => "with an HSM",
+        (true, _) => "with custodians",
+        (false, _) if slot.opens => "yes",
+        (false, _) => "after custodians have opened the cluster",
+    };
+    vec![slot.number.to_string(), by, opens.to_owned()]
+}
+
+async fn remove(args: &SlotRemoveArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (client, slot) = (settings.client_for_slow_calls()?, args.slot);
+    let known = client.slots().await?.slots.into_iter().find(|one| one.number == slot);
+    let known = known.ok_or_else(|| {
+        Failure::new(format!("there is no slot {slot}")).with_next_step("`claviger operator slot list` shows them")
+    })?;
+    if known.kind == "hsm" && !args.yes {
+        let warning = format!(
+            "without slot {slot} the HSM of node {0} no longer opens that node, so custodians must",
+            known.node
+        );
+        confirm_at_terminal(&warning, &format!("remove slot {slot}"))?;
+    }
+    let answer = client.remove_slot(slot, known.node).await?;
+    let json = json!({ "slot": slot, "revision": answer.revision });
+    Ok(CommandReport::new(
+        json,
+        format!("slot {slot}, of node {}, is removed, and a new root key is in place", known.node),
+    ))
+}

@@ -1,0 +1,232 @@
+//! `claviger operator promote` with several nodes: changes all voters in one step, to move to another region for example.
+
+use super::retirement::voter_count_warning;
+use super::{POLL_INTERVAL, WaitArgs, find_member, has_caught_up, is_voter};
+use crate::confirm::{confirm, confirm_at_terminal};
+use crate::failure::Failure;
+use crate::output::{CommandReport, Printer};
+use claviger_client::Client;
+use claviger_client::v1::{GetClusterStatusResponse, MemberRole, SealState};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// The nodes that become voters, and the voters that become learners.
+pub(super) struct VoterChange<'a> {
+    pub promoted: &'a [u64],
+    pub demoted: &'a [u64],
+}
+
+impl VoterChange<'_> {
+    /// Waits until the new voters have caught up, changes the voters, and waits until the change is complete and a voter leads.
+    pub(super) async fn run(
+        &self,
+        client: &Client,
+        yes: bool,
+        wait: &WaitArgs,
+        out: &Printer,
+    ) -> Result<CommandReport, Failure> {
+        let since = Instant::now();
+        let (status, done) = loop {
+            let status = client.newest_cluster_status().await?;
+            match self.is_already_applied(&status) {
+                Err(_)
+                    if (self.has_unreachable_learner(&status) || may_run_old_release(&status))
+                        && since.elapsed() < REACHABLE_WITHIN =>
+                {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                result => break (status, result?),
+            }
+        };
+        if !done {
+            let after = self.voters_after(&status).len();
+            match voter_count_warning(after).filter(|_| after < FAULT_TOLERANT_VOTERS_MIN && !yes) {
+                Some(_) if after == 1 => confirm(
+                    &format!(
+                        "only {} would vote: if its disk fails, the cluster stops and keys may be lost",
+                        format_nodes(self.promoted)
+                    ),
+                    "move the votes",
+                )?,
+                Some(few) => confirm_at_terminal(&few, "move the votes")?,
+                None => {}
+            }
+            let promoted = format_nodes(self.promoted);
+            out.print_progress(&format!("waiting for {promoted} to catch up; nothing changes before"))?;
+            let near =
+                |status: &GetClusterStatusResponse| self.promoted.iter().all(|node| has_caught_up(status, *node));
+            wait.poll_until(client, &format!("still waiting for {promoted} to catch up"), near).await?;
+            client.move_votes(self.promoted, self.demoted).await?;
+            out.print_progress(&format!("moving the votes to {promoted}"))?;
+        }
+        let moved = |status: &GetClusterStatusResponse| {
+            let voted = self.promoted.iter().all(|node| is_voter(status, *node))
+                && !self.demoted.iter().any(|node| is_voter(status, *node));
+            voted && !status.moving && is_voter(status, status.leader)
+        };
+        let changed = !done || !moved(&status);
+        let status = wait
+            .poll_until(client, &format!("still waiting for the vote of {}", format_nodes(self.promoted)), moved)
+            .await?;
+        let voters: Vec<u64> = self.voters_after(&status).into_iter().collect();
+        let json = json!({ "nodes": self.promoted, "voters": voters, "leader": status.leader, "roster_epoch": status.roster_epoch, "changed": changed });
+        let note = if changed { String::new() } else { unchanged_note(self.demoted) };
+        let few = voter_count_warning(voters.len()).map(|few| format!("\n{few}")).unwrap_or_default();
+        let sealed = status.nodes.iter().filter(|one| voters.contains(&one.node) && one.state() != SealState::Open);
+        let sealed: Vec<u64> = sealed.map(|one| one.node).collect();
+        let sealed = match sealed.is_empty() {
+            true => String::new(),
+            false => format!("\nnot open: {}; open them before you switch others off", format_nodes(&sealed)),
+        };
+        Ok(CommandReport::new(
+            json,
+            format!("{} vote, and node {} leads{note}{few}{sealed}", format_nodes(&voters), status.leader),
+        ))
+    }
+
+    /// True if a learner that should become a voter does not answer.
+    fn has_unreachable_learner(&self, status: &GetClusterStatusResponse) -> bool {
+        let silent = |node: &u64| {
+            status.nodes.iter().any(|one| one.node == *node && one.wanted() == MemberRole::Learner && !one.reachable)
+        };
+        self.promoted.iter().any(silent)
+    }
+
+    /// The voters after the change.
+    fn voters_after(&self, status: &GetClusterStatusResponse) -> BTreeSet<u64> {
+        let now = status.nodes.iter().filter(|node| node.wanted() == MemberRole::Voter).map(|node| node.node);
+        let mut voters: BTreeSet<u64> = now.filter(|node| !self.demoted.contains(node)).collect();
+        voters.extend(self.promoted);
+        voters
+    }
+
+    /// True if the command was given before and the roles are set. Fails if a named node has the wrong role or does not answer.
+    fn is_already_applied(&self, status: &GetClusterStatusResponse) -> Result<bool, Failure> {
+        if may_run_old_release(status) {
+            let old = Failure::new("some nodes run a release that cannot move several votes: nothing was changed");
+            return Err(old
+                .with_next_step("install this release on every node; `claviger operator status` shows who is behind"));
+        }
+        let mut named = BTreeSet::new();
+        if let Some(twice) = self.promoted.iter().chain(self.demoted).find(|node| !named.insert(**node)) {
+            return Err(Failure::new(format!("node {twice} is named twice")).with_next_step("name each node once"));
+        }
+        let wanted = |node: &u64| find_member(status, *node).map(|one| one.wanted());
+        let roles = |nodes: &[u64]| nodes.iter().map(wanted).collect::<Result<Vec<_>, _>>();
+        let (promoted, demoted) = (roles(self.promoted)?, roles(self.demoted)?);
+        let is = |role: MemberRole| move |one: &MemberRole| *one == role;
+        if promoted.iter().all(is(MemberRole::Voter)) && demoted.iter().all(is(MemberRole::Learner)) {
+            return Ok(true);
+        }
+        for (node, role) in self.promoted.iter().zip(&promoted) {
+            let reason = match role {
+                MemberRole::Voter => "votes already",
+                MemberRole::Retired => "is retired, and its number cannot be used again",
+                _ if !find_member(status, *node)?.reachable => "does not answer",
+                _ => continue,
+            };
+            return Err(
+                Failure::new(format!("node {node} {reason}: nothing was changed")).with_next_step(NAME_OTHERS_HINT)
+            );
+        }
+        match self.demoted.iter().zip(&demoted).find(|(_, role)| **role != MemberRole::Voter) {
+            Some((node, _)) => Err(Failure::new(format!("node {node} does not vote: nothing was changed"))
+                .with_next_step(NAME_OTHERS_HINT)),
+            None => Ok(false),
+        }
+    }
+}
+
+/// The line that follows if the votes were already as the command asks. `demoted` are the nodes after `--in-place-of`.
+pub(super) fn unchanged_note(demoted: &[u64]) -> String {
+    let hint = match demoted {
+        [] => String::new(),
+        demoted => format!(". If you meant to give the votes to {}, exchange the two lists", format_nodes(demoted)),
+    };
+    format!("\nnothing was changed: the votes were like this already{hint}")
+}
+
+/// True if a node may run a release that cannot change several voters at once.
+fn may_run_old_release(status: &GetClusterStatusResponse) -> bool {
+    status.feature_level < FEATURE_LEVEL
+}
+
+/// Longest time until every node knows the address of a node that has just joined: each node asks one other node a second.
+const REACHABLE_WITHIN: Duration = Duration::from_secs(10);
+/// From this feature level on, every node can change several voters at once.
+const FEATURE_LEVEL: u32 = 2;
+/// Fewest voters that survive the loss of one.
+const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
+const NAME_OTHERS_HINT: &str =
+    "name learners that answer, and voters after --in-place-of; `claviger operator members` shows them";
+
+/// "node 4", "nodes 4 and 5", "nodes 4, 5 and 6".
+fn format_nodes(nodes: &[u64]) -> String {
+    let names: Vec<String> = nodes.iter().map(u64::to_string).collect();
+    match &names[..] {
+        [] => "no node".into(),
+        [one] => format!("node {one}"),
+        [others @ .., last] => format!("nodes {} and {last}", others.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use claviger_client::v1::NodeStatus;
+
+    /// Nodes 1 to 3 vote, 4 to 6 do not; 6 does not answer, and 7 is retired.
+    fn status() -> GetClusterStatusResponse {
+        let node = |node: u64| {
+            let role = match node {
+                1..=3 => MemberRole::Voter,
+                4..=6 => MemberRole::Learner,
+                _ => MemberRole::Retired,
+            };
+            NodeStatus { node, wanted: role.into(), reachable: node < 6, votes: node < 4, ..Default::default() }
+        };
+        let nodes = (1..=7).map(node).collect();
+        GetClusterStatusResponse { nodes, feature_level: FEATURE_LEVEL, ..Default::default() }
+    }
+
+    fn check_result_text(promoted: &[u64], demoted: &[u64]) -> String {
+        match (VoterChange { promoted, demoted }).is_already_applied(&status()) {
+            Ok(done) => done.to_string(),
+            Err(error) => error.message,
+        }
+    }
+
+    #[test]
+    fn refuses_an_invalid_voter_change_and_names_the_node() {
+        assert_eq!(check_result_text(&[4, 5], &[1, 2]), "false");
+        assert_eq!(check_result_text(&[1, 2], &[4, 5]), "true", "it was done before");
+        for (promoted, demoted, expected) in [
+            (&[4, 4][..], &[1][..], "node 4 is named twice"),
+            (&[4, 5], &[1, 4], "node 4 is named twice"),
+            (&[4, 9], &[1], "node 9 is not a member"),
+            (&[4, 1], &[2], "node 1 votes already"),
+            (&[4, 6], &[1, 2], "node 6 does not answer"),
+            (&[4, 7], &[1, 2], "node 7 is retired"),
+            (&[4], &[1, 5], "node 5 does not vote"),
+        ] {
+            let text = check_result_text(promoted, demoted);
+            assert!(text.starts_with(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn refuses_to_move_several_votes_while_an_older_release_may_run() {
+        let old = GetClusterStatusResponse { feature_level: 1, ..status() };
+        assert!((VoterChange { promoted: &[4, 5], demoted: &[1, 2] }).is_already_applied(&old).is_err());
+    }
+
+    #[test]
+    fn lists_of_unequal_length_change_the_number_of_voters() {
+        let voters = |promoted: &[u64], demoted: &[u64]| {
+            VoterChange { promoted, demoted }.voters_after(&status()).into_iter().collect::<Vec<_>>()
+        };
+        assert_eq!((voters(&[4, 5], &[1, 2, 3]), voters(&[4, 5], &[])), (vec![4, 5], vec![1, 2, 3, 4, 5]));
+        assert_eq!(format_nodes(&[4, 5, 6]), "nodes 4, 5 and 6");
+    }
+}

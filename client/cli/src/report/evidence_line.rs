@@ -1,0 +1,107 @@
+//! One line of the report: a piece of evidence, what was found, and the controls that it bears on.
+
+use claviger_core::time::UnixMs;
+use serde_json::{Map, Value, json};
+
+/// The JSON name and the title of each standard. `docs/report.md` says against which copies the numbers were checked.
+pub const STANDARDS: [(&str, &str); 5] = [
+    ("pci_dss", "PCI DSS 4.0.1"),
+    ("iso_27001", "ISO/IEC 27001:2022"),
+    ("soc_2", "SOC 2"),
+    ("hipaa", "HIPAA (45 CFR)"),
+    ("gdpr", "GDPR (article)"),
+];
+
+/// For each of [`STANDARDS`], numbers that are separated by spaces.
+pub type Controls = [&'static str; 5];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EvidenceStatus {
+    /// The cluster shows what the title says.
+    Shown,
+    /// It does not.
+    Missing,
+    /// No key store can show it.
+    NotFromHere,
+}
+
+impl EvidenceStatus {
+    pub fn label(self) -> &'static str {
+        match self {
+            EvidenceStatus::Shown => "shown",
+            EvidenceStatus::Missing => "missing",
+            EvidenceStatus::NotFromHere => "not from here",
+        }
+    }
+}
+
+pub struct EvidenceLine {
+    /// Its name in JSON and in links. It never changes.
+    pub id: &'static str,
+    pub title: &'static str,
+    pub controls: Controls,
+    pub status: EvidenceStatus,
+    pub finding: String,
+    /// Since when the finding holds, or from when it counts. None if it is only about the present.
+    pub since: Option<UnixMs>,
+    /// Commands that reproduce the finding.
+    pub commands: Vec<String>,
+    /// The details, with a name for each column.
+    pub columns: &'static [&'static str],
+    pub rows: Vec<Vec<String>>,
+}
+
+impl EvidenceLine {
+    pub fn new(id: &'static str, title: &'static str, controls: Controls) -> EvidenceLine {
+        let (finding, commands, rows) = (String::new(), Vec::new(), Vec::new());
+        EvidenceLine {
+            id,
+            title,
+            controls,
+            status: EvidenceStatus::NotFromHere,
+            finding,
+            since: None,
+            commands,
+            columns: &[],
+            rows,
+        }
+    }
+
+    pub fn with_finding(self, is_shown: bool, finding: impl Into<String>) -> EvidenceLine {
+        EvidenceLine {
+            status: if is_shown { EvidenceStatus::Shown } else { EvidenceStatus::Missing },
+            finding: finding.into(),
+            ..self
+        }
+    }
+
+    pub fn with_since(self, since: impl Into<Option<UnixMs>>) -> EvidenceLine {
+        EvidenceLine { since: since.into(), ..self }
+    }
+
+    pub fn with_command(mut self, command: impl Into<String>) -> EvidenceLine {
+        self.commands.push(command.into());
+        self
+    }
+
+    pub fn with_details(
+        self,
+        columns: &'static [&'static str],
+        rows: impl IntoIterator<Item = Vec<String>>,
+    ) -> EvidenceLine {
+        EvidenceLine { columns, rows: rows.into_iter().collect(), ..self }
+    }
+
+    pub fn to_json(&self, area: &str) -> Value {
+        let numbers = |((id, _), numbers): (&(&str, _), &str)| (id.to_string(), numbers.split_whitespace().collect());
+        let controls: Map<_, _> = STANDARDS.iter().zip(self.controls).map(numbers).collect();
+        let cell = |(name, text): (&&str, &String)| (name.replace(' ', "_"), json!(text));
+        let details: Vec<Map<_, _>> =
+            self.rows.iter().map(|row| self.columns.iter().zip(row).map(cell).collect()).collect();
+        json!({
+            "id": self.id, "area": area, "title": self.title, "status": self.status.label().replace(' ', "_"),
+            "finding": self.finding, "since": self.since.map(|since| since.to_string()), "commands": self.commands,
+            "controls": controls, "details": details,
+        })
+    }
+}

@@ -1,0 +1,63 @@
+//! Warns of a tenant's name that may be a typo. Tenants need not be created, so the cluster accepts every name.
+//!
+//! Warnings are best effort: if a call that is needed for one fails, no warning is printed.
+
+use crate::output::warn;
+use crate::tenant;
+use claviger_client::{Client, v1};
+
+/// Names are similar up to this many edits.
+const EDITS_MAX: usize = 2;
+
+/// For the full name of a tenant, key or grant that was just used. Warns if the tenant has neither keys nor objects.
+pub async fn warn_if_empty(client: &Client, name: &str) {
+    let Some(tenant) = non_default_tenant(name) else { return };
+    if has_at_most_keys(client, tenant, 0).await && !has_objects(client, tenant).await {
+        warn(&format!(
+            "the tenant {tenant} has no keys or objects yet{}",
+            suggest_similar_tenant(client, tenant).await
+        ));
+    }
+}
+
+/// For the full name of a key that was just created.
+pub async fn warn_if_first_key(client: &Client, name: &str) {
+    let Some(tenant) = non_default_tenant(name) else { return };
+    if has_at_most_keys(client, tenant, 1).await {
+        warn(&format!(
+            "this is the first key of a new tenant, {tenant}{}",
+            suggest_similar_tenant(client, tenant).await
+        ));
+    }
+}
+
+/// The tenant in a full name. None for `default`, which users do not type.
+fn non_default_tenant(name: &str) -> Option<&str> {
+    name.split('/').nth(1).filter(|tenant| *tenant != "default")
+}
+
+/// Does not use `ListTenants`: a program that manages keys may not call it, and would leave a denial in the audit log
+/// for each key.
+async fn has_at_most_keys(client: &Client, tenant: &str, keys: u32) -> bool {
+    let request =
+        v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: keys + 1, ..Default::default() };
+    client
+        .list_keys(request)
+        .await
+        .is_ok_and(|page| page.keys.len() <= keys as usize && page.next_page_token.is_empty())
+}
+
+async fn has_objects(client: &Client, tenant: &str) -> bool {
+    let request = v1::ListObjectsRequest { parent: format!("tenants/{tenant}"), page_size: 1, ..Default::default() };
+    client.list_objects(request).await.is_ok_and(|page| !page.objects.is_empty() || !page.next_page_token.is_empty())
+}
+
+async fn suggest_similar_tenant(client: &Client, typed: &str) -> String {
+    let Ok(known) = tenant::list_all_tenants(client).await else { return String::new() };
+    let others = known.iter().map(|name| (strsim::osa_distance(typed, name), name)).filter(|(edits, _)| *edits > 0);
+    match others.min() {
+        Some((..=EDITS_MAX, name)) => format!("; did you mean {name}?"),
+        Some(_) => "; `claviger tenant list` shows the others".to_owned(),
+        None => String::new(),
+    }
+}

@@ -1,0 +1,110 @@
+//! A TLS connection that keeps the alert with which the node ended it. In TLS 1.3 a node checks our certificate after
+//! the handshake is over for us, and gRPC only reports that the connection broke.
+
+use rustls::AlertDescription;
+use std::io::{Error, ErrorKind, IoSlice, Result};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+
+/// Set when an alert has arrived.
+pub(crate) type AlertCell = Arc<OnceLock<AlertDescription>>;
+
+pub(crate) struct AlertRecordingStream {
+    stream: TlsStream<TcpStream>,
+    alert: AlertCell,
+    /// Why writing has failed.
+    write_error: Option<Error>,
+}
+
+impl AlertRecordingStream {
+    pub(crate) fn new(stream: TlsStream<TcpStream>) -> (Self, AlertCell) {
+        let alert = AlertCell::default();
+        (AlertRecordingStream { stream, alert: alert.clone(), write_error: None }, alert)
+    }
+
+    fn record_alert(&self, error: &Error) {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        if let Some(rustls::Error::AlertReceived(alert)) = cause {
+            let _ = self.alert.set(*alert); // only the first alert counts
+        }
+    }
+
+    /// After a failed write, reads first: the node may have sent an alert before it closed the connection.
+    fn handle_write_result<T>(&mut self, cx: &mut Context<'_>, result: Poll<Result<T>>) -> Poll<Result<T>> {
+        match result {
+            Poll::Ready(Err(error)) => {
+                self.write_error = Some(error);
+                self.poll_drain_after_error(cx)
+            }
+            result => result,
+        }
+    }
+
+    fn poll_drain_after_error<T>(&mut self, cx: &mut Context<'_>) -> Poll<Result<T>> {
+        let mut unread = [0; 256];
+        loop {
+            let mut to = ReadBuf::new(&mut unread);
+            match ready!(Pin::new(&mut self.stream).poll_read(cx, &mut to)) {
+                Ok(()) if !to.filled().is_empty() => {}
+                Ok(()) => break,
+                Err(error) => {
+                    self.record_alert(&error);
+                    break;
+                }
+            }
+        }
+        Poll::Ready(Err(self.write_error.take().unwrap_or(ErrorKind::BrokenPipe.into())))
+    }
+}
+
+impl AsyncRead for AlertRecordingStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<Result<()>> {
+        let result = Pin::new(&mut self.stream).poll_read(cx, to);
+        if let Poll::Ready(Err(error)) = &result {
+            self.record_alert(error);
+        }
+        result
+    }
+}
+
+impl AsyncWrite for AlertRecordingStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize>> {
+        if self.write_error.is_some() {
+            return self.poll_drain_after_error(cx);
+        }
+        let result = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.handle_write_result(cx, result)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<Result<usize>> {
+        if self.write_error.is_some() {
+            return self.poll_drain_after_error(cx);
+        }
+        let result = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        self.handle_write_result(cx, result)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        if self.write_error.is_some() {
+            return self.poll_drain_after_error(cx);
+        }
+        let result = Pin::new(&mut self.stream).poll_flush(cx);
+        self.handle_write_result(cx, result)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,229 @@
+//! Mandates: the custodians let one node continue alone, with the state that it has, in the next generation. This is
+//! needed when most voters are lost for good, or when only a snapshot is left. Members that the mandate names stay as
+//! learners. All others are retired, and can only join again as new nodes.
+//!
+//! Each custodian signs with their share, which stays with them. The mandate is part of the config that begins the
+//! generation, together with the custodians record, so that it can be verified with the config chain alone. Unsealing
+//! the node still needs the shares themselves.
+
+use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::config_chain::ConfigChain;
+use crate::crypto;
+use crate::custody::ceremony::{ShareRefusalReason, ShareRefused};
+pub use crate::custody::consent::Consent;
+use crate::custody::consent::{self, ConsentArrival, ConsentTally};
+use crate::member_list::{ACTIVE_MEMBERS_MAX, Custodians, HOLDERS_MAX, Member, MemberRole};
+use crate::mutation;
+use crate::name::{Digest, Identity, Lineage, NodeId};
+use crate::snapshot::SnapshotLogId;
+use crate::time::UnixMs;
+use std::collections::BTreeSet;
+
+/// How long custodians can sign a mandate, in milliseconds.
+pub const MANDATE_MS: u64 = 3_600_000;
+
+const FORMAT: u16 = 1;
+/// Format of a mandate that names members that stay. Written from feature level 3 on: a node that cannot read it would
+/// not learn that it is retired.
+const FORMAT_WITH_OTHERS: u16 = 2;
+const DOMAIN: &[u8] = b"claviger/v1/mandate\0";
+/// Longest mandate with its signatures, in bytes, for the maximum number of custodians.
+pub const MANDATE_BYTES_MAX: usize = 64 << 10;
+
+/// The state that the node continues with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecoverySource {
+    /// The state on its own disk, with the end of its log at the time of the request. Most voters are lost.
+    Survivor(SnapshotLogId),
+    /// A snapshot that was restored to an empty disk, by its id (SHA-256 of its header).
+    Restored(Digest),
+    /// Like `Restored`, but only to rehearse the restore: the cluster continues without this node.
+    Rehearsed(Digest),
+}
+
+impl Canonical for RecoverySource {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            RecoverySource::Survivor(end) => end.write(w.u8(1)),
+            RecoverySource::Restored(image) => _ = w.u8(2).raw(&image.0),
+            RecoverySource::Rehearsed(image) => _ = w.u8(3).raw(&image.0),
+        }
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        match r.u8()? {
+            1 => Ok(RecoverySource::Survivor(SnapshotLogId::read(r)?)),
+            2 => Ok(RecoverySource::Restored(Digest::read(r)?)),
+            3 => Ok(RecoverySource::Rehearsed(Digest::read(r)?)),
+            _ => Err(Malformed::Unknown),
+        }
+    }
+}
+
+/// The content that custodians sign.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mandate {
+    pub lineage: Lineage,
+    /// The generation that begins.
+    pub generation: u64,
+    /// The node that continues, as a voter, with its identity key and its disk.
+    pub survivor: Member,
+    pub source: RecoverySource,
+    /// SHA-256 of the newest config that the node knew. The generation begins after that config, or after later ones in
+    /// the log that `source` names.
+    pub head: Digest,
+    /// Makes every mandate unique.
+    pub nonce: [u8; 16],
+    /// Deadline for signatures, by the node's clock.
+    pub expires: UnixMs,
+    /// The caller that asked for the mandate.
+    pub opener: Identity,
+    /// Other members that stay, as learners. None of them has more of the log than the survivor.
+    pub stay: BTreeSet<NodeId>,
+}
+
+impl Mandate {
+    /// SHA-256 of the signed content. Identifies the mandate.
+    pub fn digest(&self) -> Digest {
+        crypto::sha256(&[DOMAIN, &self.to_bytes()])
+    }
+
+    /// True if the mandate only rehearses a restore.
+    pub fn is_rehearsal(&self) -> bool {
+        matches!(self.source, RecoverySource::Rehearsed(_))
+    }
+}
+
+impl Canonical for Mandate {
+    fn write(&self, w: &mut Writer) {
+        let format = if self.stay.is_empty() { FORMAT } else { FORMAT_WITH_OTHERS };
+        w.u16(format).raw(&self.lineage.0).u64(self.generation);
+        self.survivor.write(w);
+        self.source.write(w);
+        w.raw(&self.head.0).raw(&self.nonce).u64(self.expires.0);
+        self.opener.write(w);
+        if !self.stay.is_empty() {
+            w.list(&self.stay.iter().copied().collect::<Vec<_>>());
+        }
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let format = r.u16()?;
+        if format != FORMAT && format != FORMAT_WITH_OTHERS {
+            return Err(Malformed::Unknown);
+        }
+        let mandate = Mandate {
+            lineage: Lineage::read(r)?,
+            generation: r.u64()?,
+            survivor: Member::read(r)?,
+            source: RecoverySource::read(r)?,
+            head: Digest::read(r)?,
+            nonce: r.array()?,
+            expires: UnixMs(r.u64()?),
+            opener: Identity::read(r)?,
+            stay: BTreeSet::new(),
+        };
+        if format == FORMAT {
+            return Ok(mandate);
+        }
+        let stay: Vec<NodeId> = r.list(ACTIVE_MEMBERS_MAX)?;
+        let is_canonical = !stay.is_empty() && stay.is_sorted_by(|a, b| a < b);
+        if is_canonical { Ok(Mandate { stay: stay.into_iter().collect(), ..mandate }) } else { Err(Malformed::Unknown) }
+    }
+}
+
+/// A mandate with the signatures of as many custodians as open the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SignedMandate {
+    pub mandate: Mandate,
+    /// The custodians at that time. The config chain contains the hash of this record.
+    pub custodians: Custodians,
+    /// In the order of their indices, each once.
+    pub consents: Vec<Consent>,
+}
+
+impl SignedMandate {
+    /// True if the newest config of the chain allows this mandate: it is for that cluster and its next generation,
+    /// names a recent config of the chain and a voter as survivor, and has enough signatures, all of them valid. No
+    /// generation can follow a rehearsal. Members can stay only if the survivor continues with its own log, not with a
+    /// snapshot.
+    pub fn is_valid_for_chain(&self, chain: &ConfigChain) -> bool {
+        let Some(before) = chain.head().map(|signed_config| &signed_config.config) else { return false };
+        let (mandate, custodians) = (&self.mandate, crypto::sha256(&[&self.custodians.to_bytes()]));
+        mandate.lineage == before.lineage
+            && Some(mandate.generation) == before.generation.checked_add(1)
+            && custodians == before.custodians
+            && chain.has_recent_config(&mandate.head)
+            && !chain.is_rehearsal()
+            && mandate.survivor.role == MemberRole::Voter
+            && (mandate.stay.is_empty() || matches!(mandate.source, RecoverySource::Survivor(_)))
+            && self.has_enough_consents()
+    }
+
+    /// True if enough custodians have signed.
+    fn has_enough_consents(&self) -> bool {
+        let required = usize::from(self.custodians.threshold).saturating_sub(usize::from(mutation!(MandateOfTooFew)));
+        consent::has_enough_consents(&self.mandate.digest(), &self.custodians, &self.consents, required)
+    }
+}
+
+impl Canonical for SignedMandate {
+    fn write(&self, w: &mut Writer) {
+        self.mandate.write(w);
+        self.custodians.write(w);
+        w.list(&self.consents);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(SignedMandate {
+            mandate: Mandate::read(r)?,
+            custodians: Custodians::read(r)?,
+            consents: r.list(HOLDERS_MAX)?,
+        })
+    }
+}
+
+/// A mandate that is being signed, on the node that asked for it. Holds no secret.
+#[derive(Clone, Debug)]
+pub struct PendingMandate {
+    signed: SignedMandate,
+    arrivals: Vec<ConsentArrival>,
+}
+
+impl PendingMandate {
+    pub fn new(mandate: Mandate, custodians: Custodians) -> PendingMandate {
+        PendingMandate { signed: SignedMandate { mandate, custodians, consents: Vec::new() }, arrivals: Vec::new() }
+    }
+
+    pub fn mandate(&self) -> &Mandate {
+        &self.signed.mandate
+    }
+
+    pub fn custodians(&self) -> &Custodians {
+        &self.signed.custodians
+    }
+
+    pub fn consent_tally(&self) -> ConsentTally<'_> {
+        ConsentTally::new(&self.signed.custodians, &self.arrivals)
+    }
+
+    /// Adds a signature. Returns the signed mandate once enough custodians have signed.
+    ///
+    /// # Errors
+    /// Why the signature does not count, and who holds the share. Nothing is changed then.
+    pub fn add_consent(
+        &mut self,
+        now: UnixMs,
+        bearer: &Identity,
+        consent: Consent,
+    ) -> Result<Option<&SignedMandate>, ShareRefused> {
+        let SignedMandate { mandate, custodians, consents } = &mut self.signed;
+        let index = consent.index;
+        if mandate.expires <= now {
+            return Err(consent::build_refusal(&custodians.holders, index, bearer, ShareRefusalReason::Expired));
+        }
+        consent::verify_and_add(&mandate.digest(), custodians, consents, bearer, consent)?;
+        self.arrivals.push(ConsentArrival { index, time: now });
+        Ok(self.signed.has_enough_consents().then_some(&self.signed))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,57 @@
+//! Prints the effective configuration as a file. It contains the names of secret files, never their contents.
+
+use super::{DaemonConfig, LogFormat, TlsFiles, UnsealSection};
+use std::fmt;
+
+impl fmt::Display for DaemonConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let DaemonConfig { node, listen, raft, limits, log, .. } = self;
+        writeln!(f, "[node]\nid = {}\ndata_dir = {:?}", node.id, node.data_dir)?;
+        writeln!(f, "cluster = \"{}\"\nregion = \"{}\"", node.cluster, node.region)?;
+        node.location.iter().try_for_each(|location| writeln!(f, "location = \"{location}\""))?;
+        writeln!(f)?;
+        writeln!(f, "[listen]\nclients = \"{}\"\npeers = \"{}\"", listen.clients, listen.peers)?;
+        writeln!(f, "metrics = \"{}\"\nreflection = {}", listen.metrics, listen.reflection)?;
+        writeln!(f, "google = {}\n", self.protocols.google)?;
+        if let Some(address) = self.protocols.kmip {
+            writeln!(f, "[kmip]\nlisten = \"{address}\"\ntls12 = {}\n", self.protocols.kmip_tls12)?;
+        }
+        if let Some(address) = self.protocols.transit {
+            writeln!(f, "[transit]\nlisten = \"{address}\"\n")?;
+        }
+        write_tls_section(f, "tls.clients", &self.tls_clients)?;
+        write_tls_section(f, "tls.peers", &self.tls_peers)?;
+        writeln!(f, "[peers]")?;
+        self.peers.iter().try_for_each(|(id, address)| writeln!(f, "{id} = {address:?}"))?;
+        let uris: Vec<String> = self.administrators.iter().map(ToString::to_string).collect();
+        writeln!(f, "\n[founders]\nadministrators = {uris:?}\n")?;
+        match &self.unseal {
+            UnsealSection::Custodians => writeln!(f, "[unseal]\nkind = \"custodians\"")?,
+            UnsealSection::Static(file) => writeln!(f, "[unseal]\nkind = \"static\"\nfile = {file:?}")?,
+        }
+        writeln!(f, "by_peers = \"{}\"\n", if self.by_peers { "clone-risk" } else { "never" })?;
+        if let Some(hsm) = &self.hsm {
+            writeln!(f, "[hsm]\nmodule = {:?}\ntoken = {:?}\nkey = {:?}", hsm.module, hsm.token, hsm.key)?;
+            writeln!(f, "pin_file = {:?}\nneeded = {}\n", hsm.pin_file, hsm.needed)?;
+        }
+        writeln!(f, "[raft]\nheartbeat_ms = {}\nelection_min_ms = {}", raft.heartbeat_ms, raft.election_min_ms)?;
+        writeln!(f, "election_max_ms = {}\nsnapshot_entries = {}", raft.election_max_ms, raft.snapshot_entries)?;
+        writeln!(f, "snapshot_chunk_bytes = {}", raft.snapshot_chunk_bytes)?;
+        writeln!(f, "keep_entries = {}\nkeep_bytes = {}", raft.keep_entries, raft.keep_bytes)?;
+        writeln!(f, "keep_entries_max = {}\nkeep_bytes_max = {}\n", raft.keep_entries_max, raft.keep_bytes_max)?;
+        writeln!(f, "[audit]\nstrict = {}\nkeep_days = {}\n", self.strict_audit, self.audit_keep_days)?;
+        writeln!(f, "[limits]\nhandshakes = {}\nconnections = {}", limits.handshakes, limits.connections)?;
+        writeln!(f, "streams_per_connection = {}", limits.streams_per_connection)?;
+        writeln!(f, "connection_age_seconds = {}", limits.connection_age_seconds)?;
+        writeln!(f, "requests_in_flight = {}\nthreads = {}\n", limits.requests_in_flight, limits.threads)?;
+        let format = match log.format {
+            LogFormat::Text => "text",
+            LogFormat::Json => "json",
+        };
+        writeln!(f, "[log]\nformat = \"{format}\"\nlevel = \"{}\"", log.level)
+    }
+}
+
+fn write_tls_section(f: &mut fmt::Formatter<'_>, section: &str, files: &TlsFiles) -> fmt::Result {
+    writeln!(f, "[{section}]\nca = {:?}\ncert = {:?}\nkey = {:?}\n", files.ca, files.cert, files.key)
+}

@@ -1,0 +1,78 @@
+//! Errors in the configuration, with their locations.
+
+use std::{fmt, path::Path};
+
+/// One error in the configuration. It says what was expected, but never the given value, which may be a secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfigFileError {
+    /// `file:line`, `file`, or the environment variable.
+    pub location: String,
+    /// `section.key`; empty if the error concerns the whole file.
+    pub key: String,
+    /// What is wrong, and what was expected.
+    pub message: String,
+}
+
+impl ConfigFileError {
+    pub fn for_file(file: &Path, message: String) -> Self {
+        ConfigFileError { location: file.display().to_string(), key: String::new(), message }
+    }
+}
+
+impl fmt::Display for ConfigFileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.key.as_str() {
+            "" => write!(f, "{}: {}", self.location, self.message),
+            key => write!(f, "{}: {key}: {}", self.location, self.message),
+        }
+    }
+}
+
+/// All errors, printed one per line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfigFileErrors(pub Vec<ConfigFileError>);
+
+impl fmt::Display for ConfigFileErrors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut lines = self.0.iter();
+        lines.next().map_or(Ok(()), |first| write!(f, "{first}"))?;
+        lines.try_for_each(|m| write!(f, "\n{m}"))
+    }
+}
+
+impl std::error::Error for ConfigFileErrors {}
+
+/// The candidate with the fewest edits from `word`, if it is close enough to be what was meant.
+pub(super) fn closest_match<'c>(word: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
+    let near = candidates.map(|c| (edit_distance(word, c), c)).min()?;
+    (near.0 <= 1 + word.len() / 3).then_some(near.1)
+}
+
+/// Levenshtein distance, in bytes.
+fn edit_distance(a: &str, b: &str) -> usize {
+    let mut row: Vec<usize> = (0..=b.len()).collect();
+    for (i, x) in a.bytes().enumerate() {
+        let mut diagonal = row[0];
+        row[0] = i + 1;
+        for (j, y) in b.bytes().enumerate() {
+            let change = diagonal + usize::from(x != y);
+            diagonal = row[j + 1];
+            row[j + 1] = change.min(diagonal + 1).min(row[j] + 1);
+        }
+    }
+    row[b.len()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closest_match_suggests_the_intended_name() {
+        let known = ["data_dir", "id", "cluster", "region"];
+        assert_eq!(closest_match("datadir", known.into_iter()), Some("data_dir"));
+        assert_eq!(closest_match("clutser", known.into_iter()), Some("cluster"));
+        assert_eq!(closest_match("verbose", known.into_iter()), None);
+        assert_eq!(edit_distance("kitten", "sitting"), 3);
+    }
+}

@@ -1,0 +1,125 @@
+//! The protocol between nodes, for both ends of a connection: messages with a length prefix, many of them written at
+//! once.
+//!
+//! It is not gRPC: one gRPC call for each frame costs several times as much as the Raft frames themselves, and every
+//! read waits for such a frame.
+
+use bytes::{Buf, BufMut, BytesMut};
+use claviger_env::network::FRAME_BYTES_MAX;
+use prost::Message;
+use std::io;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf},
+    sync::mpsc,
+};
+use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+
+/// The protocol name that TLS must have negotiated (ALPN, RFC 7301).
+pub const PROTOCOL: &[u8] = b"claviger-peer/1";
+/// Longest message, in bytes: a frame and its overhead.
+pub const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_MAX + 1_024;
+/// After this long without traffic, in milliseconds, the end that dialled sends a ping.
+pub const KEEP_ALIVE_MS: u64 = 5_000;
+/// If nothing arrives for this time after that, in milliseconds, it drops the connection.
+pub const KEEP_ALIVE_ANSWER_MS_MAX: u64 = 3_000;
+/// How often each end checks whether the other one is silent, in milliseconds.
+pub const LIVENESS_CHECK_MS: u64 = 1_000;
+/// Frame kind of a ping. Its answer is empty.
+pub const PING: u32 = 0;
+
+/// Most messages that wait to be written on one connection.
+pub const QUEUED_MESSAGES_MAX: usize = 256;
+/// Messages are gathered up to this size, in bytes, and written at once.
+const WRITE_BATCH_BYTES: usize = 64 << 10;
+/// A buffer that grew beyond this size, in bytes, is not kept.
+const BUFFER_BYTES_KEPT: usize = 256 << 10;
+
+pub type FrameReader<S> = FramedRead<ReadHalf<S>, LengthDelimitedCodec>;
+
+pub fn split_stream<S: AsyncRead + AsyncWrite>(stream: S) -> (FrameReader<S>, WriteHalf<S>) {
+    let (read, write) = tokio::io::split(stream);
+    let codec = LengthDelimitedCodec::builder().max_frame_length(MESSAGE_BYTES_MAX).new_codec();
+    (FramedRead::new(read, codec), write)
+}
+
+/// Writes the items that arrive in `from`, batching those that are queued, until all senders are dropped. `message`
+/// turns each item into a message and a guard that is dropped after the message is written; None skips the item.
+/// `on_progress` is called whenever a part was written and more is left.
+///
+/// # Errors
+/// Those of the connection.
+pub async fn write_messages<S: AsyncWrite, T, M: Message, P>(
+    to: &mut WriteHalf<S>,
+    from: &mut mpsc::Receiver<T>,
+    mut message: impl FnMut(T) -> Option<(M, P)>,
+    on_progress: impl Fn(),
+) -> io::Result<()> {
+    let (mut out, mut guards) = (BytesMut::new(), Vec::new());
+    while let Some(first) = from.recv().await {
+        let mut next = Some(first);
+        while let Some(item) = next {
+            if let Some((message, guard)) = message(item) {
+                append_message(&mut out, &message)?;
+                guards.push(guard);
+            }
+            next = if out.len() < WRITE_BATCH_BYTES { from.try_recv().ok() } else { None };
+        }
+        while out.has_remaining() {
+            if to.write_buf(&mut out).await? == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            // A message written in one piece proves nothing about the other end: the system has buffered it.
+            if out.has_remaining() {
+                on_progress();
+            }
+        }
+        to.flush().await?;
+        guards.clear();
+        if out.capacity() > BUFFER_BYTES_KEPT {
+            out = BytesMut::new();
+        }
+    }
+    to.shutdown().await
+}
+
+fn append_message(out: &mut BytesMut, message: &impl Message) -> io::Result<()> {
+    let length = message.encoded_len();
+    if length > MESSAGE_BYTES_MAX {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "a message is too long"));
+    }
+    out.reserve(4 + length);
+    out.put_u32(length as u32);
+    message.encode(out).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use claviger_proto::peer::v1::Ask;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use tokio::io::AsyncReadExt;
+
+    #[tokio::test]
+    async fn write_reports_progress_for_each_piece_of_a_long_message() {
+        let (near, mut far) = tokio::io::duplex(1_024);
+        let (_, mut out) = split_stream(near);
+        let (sender, mut receiver) = mpsc::channel(1);
+        let req = Ask { call: 1, kind: PING, within_ms: 0, body: vec![7; 100 << 10].into() };
+        sender.try_send(req.clone()).unwrap();
+        drop(sender);
+        let pieces = AtomicUsize::new(0);
+        let writing = write_messages(
+            &mut out,
+            &mut receiver,
+            |req| Some((req, ())),
+            || {
+                pieces.fetch_add(1, Ordering::Relaxed);
+            },
+        );
+        let mut received = Vec::new();
+        let (written, read) = tokio::join!(writing, far.read_to_end(&mut received));
+        written.unwrap();
+        assert_eq!((read.unwrap(), &received[4..]), (4 + req.encoded_len(), &req.encode_to_vec()[..]));
+        assert!(pieces.load(Ordering::Relaxed) >= 100, "a hundred pieces of a KiB");
+    }
+}

@@ -1,0 +1,67 @@
+//! The leader that this node heard last, and how far the log was committed: known even after the leader is lost.
+
+use claviger_core::name::NodeId;
+use claviger_env::runtime::{self, Instant};
+use parking_lot::Mutex;
+use std::time::Duration;
+
+/// A leader that was heard less than this ago may still lead.
+pub const LEADER_SILENCE: Duration = Duration::from_secs(10);
+
+pub(crate) struct LeaderTracker(Mutex<LastHeardLeader>);
+
+struct LastHeardLeader {
+    /// `None` until a leader was heard.
+    leader: Option<NodeId>,
+    /// When the leader was heard. Before the first one: when the node started.
+    at: Instant,
+    /// The highest log index that was reported as committed.
+    committed: u64,
+}
+
+impl LeaderTracker {
+    pub fn new() -> LeaderTracker {
+        LeaderTracker(Mutex::new(LastHeardLeader { leader: None, at: runtime::now(), committed: 0 }))
+    }
+
+    /// Records a message of a leader, and the log index up to which it has committed.
+    pub fn record_leader_message(&self, leader: NodeId, committed: Option<u64>) {
+        let mut heard = self.0.lock();
+        let committed = heard.committed.max(committed.unwrap_or(0));
+        *heard = LastHeardLeader { leader: Some(leader), at: runtime::now(), committed };
+    }
+
+    /// Records a committed log index that another node has heard from a leader.
+    pub fn record_committed_index(&self, committed: u64) {
+        let mut heard = self.0.lock();
+        heard.committed = heard.committed.max(committed);
+    }
+
+    /// The leader that was heard last, and how long ago. Before the first one: `None`, and how long ago the node started.
+    pub fn last_heard(&self) -> (Option<NodeId>, Duration) {
+        let heard = self.0.lock();
+        (heard.leader, runtime::now() - heard.at)
+    }
+
+    /// The highest log index that is known to be committed.
+    pub fn committed_index(&self) -> u64 {
+        self.0.lock().committed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn committed_index_is_kept_across_leader_changes() {
+        let leaders = LeaderTracker::new();
+        assert_eq!(leaders.last_heard().0, None);
+        leaders.record_leader_message(NodeId(1), Some(7));
+        leaders.record_leader_message(NodeId(2), None);
+        assert_eq!((leaders.last_heard().0, leaders.committed_index()), (Some(NodeId(2)), 7));
+        leaders.record_committed_index(5);
+        leaders.record_committed_index(9);
+        assert_eq!(leaders.committed_index(), 9);
+    }
+}

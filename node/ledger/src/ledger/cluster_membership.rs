@@ -1,0 +1,324 @@
+//! Which cluster a node belongs to, and its other members: init, join, restore, recovery mode.
+
+use super::{Ledger, LedgerParts};
+use crate::discovery::DiscoveredCluster;
+use crate::machine::compute_lineage;
+use crate::raft::restore::{RestoreFailed, SnapshotRestore};
+use crate::raft::snapshot::log_id_to_header_form;
+use crate::recovery;
+use crate::types::{ClusterProof, FatalError, InitializeFailed, PinRefused};
+use crate::{MemberAnswer, RecoveryBlocker};
+use claviger_core::address::AddressAnnouncement;
+use claviger_core::config_chain::ConfigChain;
+use claviger_core::custody::mandate::SignedMandate;
+use claviger_core::member_list::{Genesis, MemberList};
+use claviger_core::name::{Lineage, NodeId, Segment, VerifyingKey};
+use claviger_core::snapshot::SnapshotLogId;
+use claviger_env::disk::DiskFailed;
+use claviger_env::network::PeerCallFailed;
+use claviger_env::runtime;
+use openraft::EmptyNode;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Longest wait for the rollback check before Raft is initialized.
+const ROLLBACK_CHECK_WAIT: Duration = Duration::from_secs(10);
+
+/// A cluster that this node may join, as another node has described and proven it.
+pub struct JoinableCluster(DiscoveredCluster);
+
+impl JoinableCluster {
+    pub fn member_list(&self) -> Option<&MemberList> {
+        self.0.newer_chain.chain.member_list()
+    }
+
+    /// The lineage is the hash of this genesis.
+    pub fn genesis(&self) -> Option<&Genesis> {
+        self.0.newer_chain.chain.signed_genesis().map(|signed_genesis| &signed_genesis.genesis)
+    }
+}
+
+impl Ledger {
+    pub fn genesis(&self) -> Option<Genesis> {
+        self.0.files.genesis()
+    }
+
+    pub fn lineage(&self) -> Option<Lineage> {
+        self.0.peers.lineage()
+    }
+
+    /// Pins a genesis durably. Pinning the same one again succeeds. Until then this node refuses all frames of peers.
+    pub async fn pin_genesis(&self, genesis: &Genesis) -> Result<Lineage, PinRefused> {
+        let (parts, genesis) = (self.0.clone(), genesis.clone());
+        run_uncancellable(async move { parts.pin_genesis(genesis).await }).await
+    }
+
+    /// Learns about a cluster that this node does not belong to yet, from the node at `address`. The answer must prove itself from
+    /// the lineage on.
+    pub async fn discover_cluster(&self, address: &str, lineage: Lineage) -> Result<JoinableCluster, PeerCallFailed> {
+        self.0.discovery.discover_cluster(address, lineage).await.map(JoinableCluster)
+    }
+
+    /// Pins the genesis of a cluster whose newest member list has this node with this disk, durably. Doing it again succeeds.
+    pub async fn join_cluster(&self, cluster: JoinableCluster) -> Result<Lineage, PinRefused> {
+        let parts = self.0.clone();
+        run_uncancellable(async move { parts.join_cluster(cluster).await }).await
+    }
+
+    /// Proves the cluster's config to others. `None` before the cluster init.
+    pub fn cluster_proof(&self) -> Option<ClusterProof> {
+        self.0.discovery.cluster_proof()
+    }
+
+    /// The newest member list that this node has proven. Its records may be behind it.
+    pub fn member_list(&self) -> Option<MemberList> {
+        self.0.peers.member_list()
+    }
+
+    /// True if the node with this key was a member and is retired.
+    pub fn is_retired_key(&self, key: &VerifyingKey) -> bool {
+        self.0.peers.is_retired_key(key)
+    }
+
+    /// Nodes that this node could ask: the members, and configured nodes that are not retired.
+    pub fn other_nodes(&self) -> BTreeSet<NodeId> {
+        self.0.peers.other_nodes()
+    }
+
+    /// The address where a node listens for its peers: as it announced, else as configured.
+    pub fn address(&self, node: NodeId) -> Option<String> {
+        self.0.peers.address(node)
+    }
+
+    /// The latest address announcements of all members, including this node.
+    pub fn announcements(&self) -> Vec<AddressAnnouncement> {
+        self.0.peers.announcements()
+    }
+
+    /// Sets the address that this node announces to its peers.
+    pub fn set_own_announcement(&self, announcement: AddressAnnouncement) {
+        self.0.peers.set_own_announcement(announcement);
+    }
+
+    /// Sets the location that this node reports to its peers.
+    pub fn set_own_location(&self, location: Option<Segment>) {
+        self.0.peers.set_location(self.0.peers.node(), location);
+    }
+
+    /// The location that a node last reported.
+    pub fn location(&self, node: NodeId) -> Option<Segment> {
+        self.0.peers.location(node)
+    }
+
+    /// Unpins the genesis of a failed init. Refused once the log or the state machine holds a cluster init. If Raft has already
+    /// begun, the observer receives [`Fatal::Abandoned`], and the next start clears what Raft has written.
+    pub async fn abandon_genesis(&self) -> Result<(), PinRefused> {
+        let parts = self.0.clone();
+        run_uncancellable(async move { parts.abandon_genesis().await }).await
+    }
+
+    /// True if the log holds a batch (not only blank and membership entries), or the state machine has applied one. The genesis
+    /// cannot be abandoned then.
+    pub fn has_init_begun(&self) -> bool {
+        self.0.log.contains_batch() || self.0.shared_state.machine.lock().is_initialized()
+    }
+
+    /// Initializes Raft with these voters: once, on one node, after all of them have pinned the genesis.
+    pub async fn initialize_raft(&self, voters: &BTreeSet<NodeId>) -> Result<(), InitializeFailed> {
+        if self.lineage().is_none() || !self.0.peers.are_all_members(voters.iter().map(|v| v.0)) {
+            return Err(InitializeFailed::NotInitialized);
+        }
+        self.wait_for_rollback_check().await?;
+        let members: BTreeMap<u64, EmptyNode> = voters.iter().map(|v| (v.0, EmptyNode {})).collect();
+        self.0.raft.initialize(members).await.map_err(|failed| match failed.api_error() {
+            Some(_) => InitializeFailed::AlreadyInitialized,
+            None => InitializeFailed::Stopped,
+        })
+    }
+
+    /// Waits for the rollback check, which also runs on a node that starts during an init.
+    async fn wait_for_rollback_check(&self) -> Result<(), InitializeFailed> {
+        let mut answered = self.0.rollback_check.passed.subscribe();
+        match runtime::timeout(ROLLBACK_CHECK_WAIT, answered.wait_for(|answered| answered.then_some(()))).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) => Err(InitializeFailed::Stopped),
+            Err(_) => Err(InitializeFailed::NotInitialized),
+        }
+    }
+
+    /// Begins to restore a snapshot from a file. Only for a node that belongs to no cluster.
+    ///
+    /// # Errors
+    /// If the node belongs to a cluster, or is already receiving a snapshot.
+    pub async fn begin_restore(&self) -> Result<SnapshotRestore, RestoreFailed> {
+        let parts = &self.0;
+        let _guard = parts.genesis_lock.lock().await;
+        if parts.files.genesis().is_some() || self.has_init_begun() || !parts.log.is_empty() {
+            return Err(RestoreFailed::NotEmpty);
+        }
+        let staging = parts.snapshot_receiver.try_lock_staging().map_err(|_| RestoreFailed::NotEmpty)?;
+        SnapshotRestore::begin(parts.disk.clone(), parts.shared_state.clone(), staging).await
+    }
+
+    /// Stores a mandate for this node, durably. The observer receives [`Fatal::Mandated`]: the next start carries it
+    /// out.
+    ///
+    /// # Errors
+    /// If the disk fails, which stops the node.
+    pub async fn store_mandate_and_halt(&self, mandate: SignedMandate) -> Result<(), DiskFailed> {
+        let parts = self.0.clone();
+        let storing = runtime::spawn(async move {
+            let _guard = parts.genesis_lock.lock().await;
+            let stored = recovery::store_mandate(&*parts.disk, mandate).await;
+            parts.halt.halt(match &stored {
+                Ok(()) => FatalError::Mandated,
+                Err(failed) => FatalError::Disk(failed.clone()),
+            });
+            stored
+        });
+        let ended = || DiskFailed { operation: "keeping the custodians' mandate", cause: "the node is ending".into() };
+        storing.await.unwrap_or_else(|_| Err(ended()))
+    }
+
+    /// The mandate under which this node votes alone. `None` once the generation that it allows has begun.
+    pub fn pending_mandate(&self) -> Option<SignedMandate> {
+        self.0.peers.pending_mandate().cloned()
+    }
+
+    /// Why this node, with identity key `own`, must not continue alone from `chain`, or only with the nodes that `stay`. `end` is
+    /// the end of its log, if it would continue with that. Asks every known node, and waits two seconds at most.
+    pub async fn find_recovery_blocker(
+        &self,
+        chain: &ConfigChain,
+        own: VerifyingKey,
+        end: Option<SnapshotLogId>,
+        stay: &BTreeSet<NodeId>,
+    ) -> Option<RecoveryBlocker> {
+        self.0.discovery.find_recovery_blocker(chain, own, end, stay).await
+    }
+
+    /// What the last [`Ledger::recovery_blocker`] found at the addresses of the members.
+    pub fn member_answers(&self) -> Vec<MemberAnswer> {
+        self.0.discovery.member_answers.lock().clone()
+    }
+
+    /// Number of committed log entries that this node lacks, as reported by leaders and by members that heard one. There may be
+    /// more.
+    pub fn missing_entry_count(&self) -> u64 {
+        let end = self.log_end().map_or(0, |end| end.index);
+        self.0.discovery.leaders.committed_index().saturating_sub(end)
+    }
+
+    /// A reachable node of this cluster, if there is one. Waits two seconds at most.
+    pub async fn find_reachable_node(&self, lineage: Lineage) -> Option<NodeId> {
+        self.0.discovery.find_reachable_node(lineage).await
+    }
+
+    pub fn is_rehearsal(&self) -> bool {
+        self.0.peers.is_rehearsal()
+    }
+
+    pub fn log_end(&self) -> Option<SnapshotLogId> {
+        self.0.log.last_log_id().as_ref().map(log_id_to_header_form)
+    }
+
+    /// True if other nodes have proven more of the config chain than this node's records hold.
+    pub fn is_behind_config_chain(&self) -> bool {
+        self.0.peers.newer_chain().is_some()
+    }
+
+    /// Genesis, config chain and member list from this node's records.
+    pub fn config_chain(&self) -> Arc<ConfigChain> {
+        self.view().0.chain.clone()
+    }
+}
+
+impl LedgerParts {
+    async fn pin_genesis(&self, genesis: Genesis) -> Result<Lineage, PinRefused> {
+        let _guard = self.genesis_lock.lock().await;
+        self.files.pin_genesis(&self.config, &genesis).await?;
+        let lineage = compute_lineage(&genesis);
+        self.reset_disk_facts_if_other_lineage(lineage).await?;
+        self.peers.set_pinned_genesis(Some(genesis));
+        Ok(lineage)
+    }
+
+    /// The rollback check's data about other disks belongs to one cluster. It is cleared when another genesis is pinned.
+    async fn reset_disk_facts_if_other_lineage(&self, lineage: Lineage) -> Result<(), PinRefused> {
+        if self.peers.lineage() == Some(lineage) {
+            return Ok(());
+        }
+        self.rollback_check
+            .memory
+            .reset(Some(lineage))
+            .await
+            .map_err(PinRefused::Disk)
+            .inspect_err(|failed| self.halt_on_disk_error(failed))
+    }
+
+    async fn join_cluster(
+        &self,
+        JoinableCluster(DiscoveredCluster { newer_chain, announced }): JoinableCluster,
+    ) -> Result<Lineage, PinRefused> {
+        let _guard = self.genesis_lock.lock().await;
+        let genesis = self.files.pin_genesis_for_join(&self.config, &newer_chain, &announced).await?;
+        let lineage = compute_lineage(&genesis);
+        self.reset_disk_facts_if_other_lineage(lineage).await?;
+        let needs_rollback_check = self.peers.lineage() != Some(lineage);
+        if needs_rollback_check {
+            self.rollback_check.suspend_participation();
+        }
+        self.peers.set_pinned_genesis(Some(genesis));
+        self.peers.set_chain_if_newer(newer_chain);
+        announced.into_iter().for_each(|announcement| self.peers.handle_announcement(announcement));
+        if needs_rollback_check {
+            self.tasks.lock().push(runtime::spawn(self.rollback_check.clone().query_members()));
+        }
+        Ok(lineage)
+    }
+
+    /// Closes the log first, so that nothing can be appended after the checks.
+    async fn abandon_genesis(&self) -> Result<(), PinRefused> {
+        let _guard = self.genesis_lock.lock().await;
+        if self.files.genesis().is_none() && self.log.is_closed() {
+            return Ok(());
+        }
+        if !self.log.close_unless_contains_batch() {
+            return Err(PinRefused::InitBegun);
+        }
+        if self.shared_state.machine.lock().is_initialized() {
+            self.log.reopen();
+            return Err(PinRefused::InitBegun);
+        }
+        if self.log.is_empty() { self.unpin_genesis().await } else { self.abandon_init_and_halt().await }
+    }
+
+    async fn unpin_genesis(&self) -> Result<(), PinRefused> {
+        self.files.unpin_genesis().await.inspect_err(|failed| self.halt_on_disk_error(failed))?;
+        self.peers.set_pinned_genesis(None);
+        self.log.reopen();
+        Ok(())
+    }
+
+    async fn abandon_init_and_halt(&self) -> Result<(), PinRefused> {
+        self.files.abandon_genesis().await.inspect_err(|failed| self.halt_on_disk_error(failed))?;
+        self.peers.set_pinned_genesis(None);
+        self.halt.halt(FatalError::Abandoned);
+        Ok(())
+    }
+
+    fn halt_on_disk_error(&self, failed: &PinRefused) {
+        if let PinRefused::Disk(failed) = failed {
+            self.halt.halt(FatalError::Disk(failed.clone()));
+        }
+    }
+}
+
+/// Runs `work` in a task of its own, so that it completes even if the caller is dropped.
+async fn run_uncancellable<T: Send + 'static>(
+    work: impl Future<Output = Result<T, PinRefused>> + Send + 'static,
+) -> Result<T, PinRefused> {
+    let ended = DiskFailed { operation: "changing the genesis", cause: "the node is ending".into() };
+    runtime::spawn(work).await.unwrap_or(Err(PinRefused::Disk(ended)))
+}

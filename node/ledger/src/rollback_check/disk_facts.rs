@@ -1,0 +1,279 @@
+//! What a node's disk is known to have held, as its peers have seen it. These facts stay true, and are compared with what the disk holds
+//! now.
+
+use crate::RollbackLoss;
+use crate::raft::wire::{InvalidMessage, decode_required};
+use crate::raft::{LeaderId, LogId, ballot_to_leader_id, leader_id_to_ballot, log_id_to_position};
+use crate::rolled_back::{find_log_loss, find_vote_loss};
+use bytes::Bytes;
+use claviger_core::name::NodeId;
+use claviger_core::watermark::{Ballot, WatermarkPosition};
+use claviger_proto::peer::v1 as pb;
+use openraft::LogId as RaftLogId;
+
+/// Distinguishes two starts with the same number.
+pub(crate) type StartNonce = [u8; 16];
+
+/// What is known about one node's disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DiskFacts {
+    /// The highest number of a start, and the `StartNonce` of that start.
+    pub start: Option<(u64, StartNonce)>,
+    /// The highest vote that the node gave or followed.
+    pub vote: Option<Ballot>,
+    /// The furthest committed log position that it held.
+    pub held: Option<WatermarkPosition>,
+    /// The furthest log position that it held under the newest leader to which it has acknowledged anything. Another leader may have truncated the
+    /// log since.
+    pub acknowledged: Option<(Ballot, WatermarkPosition)>,
+}
+
+/// What a disk holds now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DiskState {
+    /// The number of this start, and its `StartNonce`.
+    pub start: (u64, StartNonce),
+    pub vote: Option<Ballot>,
+    /// The last entry of the log.
+    pub last: Option<WatermarkPosition>,
+}
+
+impl DiskFacts {
+    /// Adds what another node knows. Of two starts with the same number, the one that was known first stays.
+    pub fn merge(&mut self, other: &DiskFacts) {
+        if other.start.map(|(number, _)| number) > self.start.map(|(number, _)| number) {
+            self.start = other.start;
+        }
+        self.vote = self.vote.max(other.vote);
+        self.held = self.held.max(other.held);
+        self.acknowledged = self.acknowledged.max(other.acknowledged);
+    }
+
+    /// The part of another node's facts that this node accepts: only what it could have seen itself. Each node reports
+    /// its own starts; votes and log positions count only up to this node's own. Otherwise a node that leads for a
+    /// moment could have every disk refused for ever.
+    pub fn limited_to_own_progress(&self, vote: Option<Ballot>, last: Option<WatermarkPosition>) -> DiskFacts {
+        let reached = |place: &WatermarkPosition| last.is_some_and(|last| *place <= last && place.index <= last.index);
+        let given = |ballot: &Ballot| Some(*ballot) <= vote;
+        DiskFacts {
+            start: None,
+            vote: self.vote.filter(given),
+            held: self.held.filter(reached),
+            acknowledged: self.acknowledged.filter(|(to, place)| given(to) && reached(place)),
+        }
+    }
+
+    /// What the disk has lost, compared with what is known about it.
+    pub fn find_loss(&self, own: &DiskState) -> Option<RollbackLoss> {
+        self.find_lost_start(own.start)
+            .or(find_vote_loss(own.vote, self.vote))
+            .or(find_log_loss(own.last, self.required_log_position(own.vote)))
+    }
+
+    fn find_lost_start(&self, (held, nonce): (u64, StartNonce)) -> Option<RollbackLoss> {
+        let (known, known_nonce) = self.start?;
+        if known > held {
+            return Some(RollbackLoss::Start { held, known });
+        }
+        (known == held && known_nonce != nonce).then_some(RollbackLoss::DuplicateStart { start: held })
+    }
+
+    /// The log position that a disk with this vote must still hold.
+    fn required_log_position(&self, vote: Option<Ballot>) -> Option<WatermarkPosition> {
+        let acknowledged = self.acknowledged.filter(|(to, _)| vote == Some(*to)).map(|(_, position)| position);
+        self.held.max(acknowledged)
+    }
+
+    pub fn to_wire(self, node: NodeId) -> pb::Known {
+        pb::Known {
+            node: node.0,
+            incarnation: self.start.map_or(0, |(number, _)| number),
+            life: self.start.map(|(_, nonce)| Bytes::copy_from_slice(&nonce)).unwrap_or_default(),
+            vote: self.vote.map(ballot_to_wire),
+            held: self.held.map(position_to_wire),
+            acknowledged_to: self.acknowledged.map(|(to, _)| ballot_to_wire(to)),
+            acknowledged: self.acknowledged.map(|(_, position)| position_to_wire(position)),
+        }
+    }
+
+    pub fn from_wire(m: pb::Known) -> Result<(NodeId, DiskFacts), InvalidMessage> {
+        let start = match (m.incarnation, m.life.is_empty()) {
+            (0, true) => None,
+            (number, false) => Some((number, m.life[..].try_into().map_err(|_| InvalidMessage)?)),
+            (_, true) => return Err(InvalidMessage),
+        };
+        let acknowledged = match (ballot_from_wire(m.acknowledged_to)?, position_from_wire(m.acknowledged)?) {
+            (Some(to), Some(position)) => Some((to, position)),
+            (None, None) => None,
+            (Some(_), None) | (None, Some(_)) => return Err(InvalidMessage),
+        };
+        let known =
+            DiskFacts { start, vote: ballot_from_wire(m.vote)?, held: position_from_wire(m.held)?, acknowledged };
+        Ok((NodeId(m.node), known))
+    }
+}
+
+impl DiskState {
+    pub fn to_wire(self) -> pb::RecallAsk {
+        let (incarnation, nonce) = self.start;
+        let (vote, last) = (self.vote.map(ballot_to_wire), self.last.map(position_to_wire));
+        pb::RecallAsk { incarnation, life: Bytes::copy_from_slice(&nonce), vote, last }
+    }
+
+    pub fn from_wire(m: pb::RecallAsk) -> Result<DiskState, InvalidMessage> {
+        let nonce = m.life[..].try_into().map_err(|_| InvalidMessage)?;
+        Ok(DiskState {
+            start: (m.incarnation, nonce),
+            vote: ballot_from_wire(m.vote)?,
+            last: position_from_wire(m.last)?,
+        })
+    }
+}
+
+fn position_to_wire(position: WatermarkPosition) -> pb::RaftLogId {
+    let id: LogId = RaftLogId { leader_id: ballot_to_leader_id(position.leader), index: position.index };
+    crate::raft::wire::WireFormat::to_wire(&id)
+}
+
+fn position_from_wire(id: Option<pb::RaftLogId>) -> Result<Option<WatermarkPosition>, InvalidMessage> {
+    let id: Option<LogId> = id.map(|id| decode_required(Some(id))).transpose()?;
+    Ok(id.as_ref().map(log_id_to_position))
+}
+
+fn ballot_to_wire(ballot: Ballot) -> pb::RaftLeaderId {
+    pb::RaftLeaderId { term: ballot.term, node: ballot.node.0 }
+}
+
+fn ballot_from_wire(id: Option<pb::RaftLeaderId>) -> Result<Option<Ballot>, InvalidMessage> {
+    let id: Option<LeaderId> = id.map(|id| decode_required(Some(id))).transpose()?;
+    Ok(id.as_ref().map(leader_id_to_ballot))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ballot_in_term(term: u64) -> Ballot {
+        Ballot { term, node: NodeId(1) }
+    }
+
+    fn log_position(term: u64, index: u64) -> WatermarkPosition {
+        WatermarkPosition { leader: ballot_in_term(term), index }
+    }
+
+    fn sample_facts() -> DiskFacts {
+        let acknowledged = Some((ballot_in_term(5), log_position(5, 30)));
+        DiskFacts {
+            start: Some((3, [7; 16])),
+            vote: Some(ballot_in_term(5)),
+            held: Some(log_position(4, 20)),
+            acknowledged,
+        }
+    }
+
+    #[test]
+    fn facts_from_peers_are_limited_to_own_log_and_exclude_starts() {
+        let all = sample_facts().limited_to_own_progress(Some(ballot_in_term(5)), Some(log_position(5, 30)));
+        assert_eq!(all, DiskFacts { start: None, ..sample_facts() });
+        let old = sample_facts().limited_to_own_progress(Some(ballot_in_term(4)), Some(log_position(4, 25)));
+        assert_eq!(
+            old,
+            DiskFacts { held: Some(log_position(4, 20)), ..DiskFacts::default() },
+            "what this node has not seen itself"
+        );
+        assert_eq!(
+            sample_facts().limited_to_own_progress(Some(ballot_in_term(4)), Some(log_position(5, 19))).held,
+            None,
+            "an index that it does not have"
+        );
+        assert_eq!(sample_facts().limited_to_own_progress(None, None), DiskFacts::default());
+        let lie = DiskFacts {
+            start: Some((u64::MAX, [1; 16])),
+            vote: Some(ballot_in_term(u64::MAX)),
+            ..DiskFacts::default()
+        };
+        assert_eq!(
+            lie.limited_to_own_progress(Some(ballot_in_term(9)), Some(log_position(9, 90))),
+            DiskFacts::default()
+        );
+    }
+
+    #[test]
+    fn disk_state_survives_a_round_trip() {
+        for asked in [sample_disk_state(), DiskState { vote: None, last: None, ..sample_disk_state() }] {
+            assert_eq!(DiskState::from_wire(asked.to_wire()), Ok(asked));
+        }
+        assert!(
+            DiskState::from_wire(pb::RecallAsk { life: vec![1; 15].into(), ..sample_disk_state().to_wire() }).is_err()
+        );
+    }
+
+    fn sample_disk_state() -> DiskState {
+        DiskState { start: (4, [8; 16]), vote: Some(ballot_in_term(5)), last: Some(log_position(5, 30)) }
+    }
+
+    #[test]
+    fn disk_that_holds_all_known_facts_shows_no_loss() {
+        assert_eq!(sample_facts().find_loss(&sample_disk_state()), None);
+        assert_eq!(
+            sample_facts().find_loss(&DiskState { start: (3, [7; 16]), ..sample_disk_state() }),
+            None,
+            "asked twice in one start"
+        );
+        assert_eq!(
+            DiskFacts::default().find_loss(&DiskState { vote: None, last: None, ..sample_disk_state() }),
+            None,
+            "nothing is known"
+        );
+        let later = DiskState { vote: Some(ballot_in_term(6)), last: Some(log_position(4, 25)), ..sample_disk_state() };
+        assert_eq!(sample_facts().find_loss(&later), None, "a later leader had the end cut off");
+    }
+
+    #[test]
+    fn rolled_back_disk_shows_what_it_lost() {
+        let lost = |own: DiskState| sample_facts().find_loss(&own);
+        assert_eq!(
+            lost(DiskState { start: (2, [8; 16]), ..sample_disk_state() }),
+            Some(RollbackLoss::Start { held: 2, known: 3 })
+        );
+        assert_eq!(
+            lost(DiskState { start: (3, [8; 16]), ..sample_disk_state() }),
+            Some(RollbackLoss::DuplicateStart { start: 3 }),
+            "two starts with one number"
+        );
+        assert!(matches!(
+            lost(DiskState { vote: Some(ballot_in_term(4)), ..sample_disk_state() }),
+            Some(RollbackLoss::Vote { .. })
+        ));
+        assert!(matches!(lost(DiskState { vote: None, ..sample_disk_state() }), Some(RollbackLoss::Vote { .. })));
+        assert!(
+            matches!(
+                lost(DiskState { last: Some(log_position(5, 29)), ..sample_disk_state() }),
+                Some(RollbackLoss::Log { .. })
+            ),
+            "acknowledged"
+        );
+        let later = DiskState { vote: Some(ballot_in_term(6)), last: Some(log_position(4, 19)), ..sample_disk_state() };
+        assert!(matches!(lost(later), Some(RollbackLoss::Log { .. })), "what was committed is never cut off");
+        assert!(matches!(lost(DiskState { last: None, ..sample_disk_state() }), Some(RollbackLoss::Log { .. })));
+    }
+
+    #[test]
+    fn facts_survive_a_round_trip_and_merge_to_the_maximum() {
+        for known in [sample_facts(), DiskFacts::default(), DiskFacts { acknowledged: None, ..sample_facts() }] {
+            assert_eq!(DiskFacts::from_wire(known.to_wire(NodeId(9))), Ok((NodeId(9), known)));
+        }
+        let halves = [
+            pb::Known { life: Bytes::new(), ..sample_facts().to_wire(NodeId(9)) },
+            pb::Known { acknowledged: None, ..sample_facts().to_wire(NodeId(9)) },
+            pb::Known { life: Bytes::from_static(b"short"), ..sample_facts().to_wire(NodeId(9)) },
+        ];
+        assert!(halves.into_iter().all(|half| DiskFacts::from_wire(half).is_err()));
+        let (mut merged, later) = (
+            sample_facts(),
+            DiskFacts { start: Some((3, [1; 16])), held: Some(log_position(5, 28)), ..DiskFacts::default() },
+        );
+        merged.merge(&later);
+        assert_eq!(merged, DiskFacts { held: Some(log_position(5, 28)), ..sample_facts() });
+    }
+}

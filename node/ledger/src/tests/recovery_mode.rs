@@ -1,0 +1,642 @@
+//! A node in recovery mode: when a mandate is carried out and when it is deleted, which frames the node answers
+//! meanwhile, and a power cut at every write on the way.
+
+use super::power_cut_disk::PowerCutDisk;
+use super::{LIMIT, LedgerRig, empty_txn, pin_genesis_and_initialize_raft, propose_init, run_with_paused_time};
+use crate::discovery::divergence_reason;
+use crate::machine::compute_lineage;
+use crate::machine::tests::{init_txn, signing_key, test_genesis};
+use crate::peers::NewerChain;
+use crate::{FatalError, Ledger, RestoreFailed};
+use claviger_core::cluster_config::{ClusterConfig, SignedConfig};
+use claviger_core::codec::Canonical;
+use claviger_core::config_chain::ConfigChain;
+use claviger_core::crypto::{SigningKey, sha256, sign, sign_as_survivor, sign_batch, sign_config};
+use claviger_core::custody::key_slot::{KeySlot, RootKey, SlotKek, SlotKind};
+use claviger_core::custody::mandate::{Consent, Mandate, RecoverySource, SignedMandate};
+use claviger_core::custody::resharing::{Resharing, SignedResharing};
+use claviger_core::custody::share::{Share, ShareContext};
+use claviger_core::drbg::{Drbg, Fresh};
+use claviger_core::member_list::{CustodianKeys, Custodians, Genesis, Member, MemberList, MemberRole, ShareHolder};
+use claviger_core::name::{Digest, DiskId, Identity, Lineage, NodeId, TxnId};
+use claviger_core::record::{RecordKey, RecordView, Table};
+use claviger_core::secret::Secret32;
+use claviger_core::snapshot::{SnapshotLogId, file};
+use claviger_core::time::UnixMs;
+use claviger_core::txn::{Effect, Precondition, Put, SignedBatch, Txn, TxnBatch, TxnOutcome};
+use claviger_env::disk::{Disk, DiskReader, Space};
+use claviger_env::network::{Frame, FrameKind, PeerCertificate};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The clock of these tests always shows this time.
+const NOW_MS: u64 = 1_000_000;
+const HOUR_MS: u64 = 3_600_000;
+/// Number of transactions that a cluster has acknowledged: its init, and some more.
+const ACKNOWLEDGED: u64 = 4;
+/// Revision of the transaction that begins the second generation, however many were acknowledged before.
+const SECOND_GENERATION: u64 = (1 << 40) + 1;
+
+/// Three shares, of which two are needed.
+fn test_shares() -> Vec<Share> {
+    let context = ShareContext::new(compute_lineage(&test_genesis()), test_genesis().region, 1, 2, 3).unwrap();
+    let secret = |n| Secret32::copy_from(&[n; 32]).unwrap();
+    (1..=3).map(|n| Share::new(context.clone(), n, secret(n)).unwrap()).collect()
+}
+
+fn test_custodians() -> Custodians {
+    let holder = |share: &Share| {
+        let n = share.index();
+        let identity = format!("spiffe://test/claviger/custodian/c{n}").parse().unwrap();
+        let keys = CustodianKeys::with_signed_duties(identity, format!("age1c{n}"), &signing_key(n));
+        ShareHolder { keys, index: n, digest: share.digest(), proof_key: share.proof_key() }
+    };
+    Custodians {
+        region: test_genesis().region,
+        epoch: 1,
+        threshold: 2,
+        holders: test_shares().iter().map(holder).collect(),
+    }
+}
+
+/// The init of a cluster whose custodians hold shares.
+pub(super) fn add_custodians_to_init(mut txn: Txn, genesis: &Genesis) -> Txn {
+    let place = RecordKey::from_number(Table::ClusterConfig, 0);
+    let put = txn.puts.iter_mut().find(|put| put.key == place).unwrap();
+    let signed_config = SignedConfig::from_bytes(&put.value).unwrap();
+    let (set, key_of_set) = (test_custodians().to_bytes(), RecordKey::singleton(Table::Custodians));
+    let (lineage, custodians) = (compute_lineage(genesis), sha256(&[&set]));
+    put.value =
+        sign_config(&signing_key(100), ClusterConfig { lineage, custodians, ..signed_config.config }).to_bytes();
+    txn.puts.push(Put { key: key_of_set, value: set });
+    txn.preconditions.push(Precondition::Exact(key_of_set, 0));
+    txn
+}
+
+async fn propose_init_with_custodians(ledger: &Ledger) -> Result<TxnOutcome, crate::ProposeFailed> {
+    let txn = add_custodians_to_init(init_txn(&signing_key(1)), &test_genesis());
+    let batch = TxnBatch {
+        lineage: compute_lineage(&test_genesis()),
+        generation: 1,
+        author: NodeId(1),
+        signer: 1,
+        txns: vec![txn],
+    };
+    ledger.propose_signed(sign_batch(&signing_key(100), batch), LIMIT).await
+}
+
+/// A cluster of one node, with some transactions.
+async fn start_with_some_txns(rig: &LedgerRig) -> Ledger {
+    let ledger = rig.start().await;
+    pin_genesis_and_initialize_raft(&ledger).await;
+    assert_eq!(propose_init_with_custodians(&ledger).await, Ok(TxnOutcome::Accepted(1)));
+    for id in 2..=ACKNOWLEDGED {
+        assert_eq!(ledger.propose(empty_txn(&ledger, id as u8), LIMIT).await, Ok(TxnOutcome::Accepted(id)));
+    }
+    ledger
+}
+
+fn first_member() -> Member {
+    test_genesis().member_list.members[0].clone()
+}
+
+/// The node to which a snapshot is restored. It belongs to no cluster yet.
+fn restore_target_rig() -> LedgerRig {
+    LedgerRig::for_node(9)
+}
+
+fn restore_target_member() -> Member {
+    Member { node: NodeId(9), key: signing_key(9).public_key(), disk: DiskId([9; 16]), role: MemberRole::Voter }
+}
+
+fn new_mandate(chain: &ConfigChain, survivor: Member, source: RecoverySource) -> Mandate {
+    let head = chain.head().unwrap();
+    Mandate {
+        lineage: head.config.lineage,
+        generation: head.config.generation + 1,
+        survivor,
+        source,
+        head: sha256(&[&head.to_bytes()]),
+        nonce: [1; 16],
+        expires: UnixMs(NOW_MS + HOUR_MS),
+        opener: operator_identity(),
+        stay: BTreeSet::new(),
+    }
+}
+
+fn operator_identity() -> Identity {
+    "spiffe://test/claviger/operator/root".parse().unwrap()
+}
+
+pub(super) fn sign_mandate(mandate: Mandate) -> SignedMandate {
+    let custodians = test_custodians();
+    let consents = sign_consents(&mandate.digest(), &custodians);
+    SignedMandate { mandate, custodians, consents }
+}
+
+/// Two of the custodians sign this digest.
+fn sign_consents(digest: &Digest, custodians: &Custodians) -> Vec<Consent> {
+    let agrees = |(share, holder): (&Share, &ShareHolder)| {
+        Consent::sign(digest, share, &holder.keys.identity, |message| sign(&signing_key(share.index()), message))
+    };
+    test_shares().iter().zip(&custodians.holders).take(2).map(agrees).collect()
+}
+
+/// The fields of a mandate that differ between tests.
+pub(super) struct MandateParams {
+    pub survivor: Member,
+    pub source: RecoverySource,
+    pub nonce: u8,
+}
+
+impl MandateParams {
+    /// For a node that would continue with its log as it is now.
+    pub fn for_current_log(ledger: &Ledger) -> MandateParams {
+        MandateParams {
+            survivor: first_member(),
+            source: RecoverySource::Survivor(ledger.log_end().unwrap()),
+            nonce: 1,
+        }
+    }
+}
+
+pub(super) fn signed_mandate_from_params(
+    ledger: &Ledger,
+    MandateParams { survivor, source, nonce }: MandateParams,
+) -> SignedMandate {
+    sign_mandate(Mandate { nonce: [nonce; 16], ..new_mandate(&ledger.config_chain(), survivor, source) })
+}
+
+fn survivor_mandate(ledger: &Ledger) -> Mandate {
+    new_mandate(&ledger.config_chain(), first_member(), RecoverySource::Survivor(ledger.log_end().unwrap()))
+}
+
+/// The member list of the generation that a mandate begins.
+fn member_list_after_recovery(chain: &ConfigChain, mandate: &Mandate) -> MemberList {
+    chain.member_list().unwrap().reduce_to_survivor(&mandate.survivor, &mandate.stay)
+}
+
+/// The batch that begins the generation. All other nodes are retired.
+pub(super) fn new_generation_batch(ledger: &Ledger, mandate: SignedMandate) -> SignedBatch {
+    let (view, chain) = (ledger.view(), ledger.config_chain());
+    let (head, member_list) = (chain.head().unwrap(), member_list_after_recovery(&chain, &mandate.mandate).to_bytes());
+    let config = ClusterConfig {
+        number: head.config.number + 1,
+        previous: sha256(&[&head.to_bytes()]),
+        generation: mandate.mandate.generation,
+        member_list: sha256(&[&member_list]),
+        mandate: Some(Box::new(mandate)),
+        ..head.config.clone()
+    };
+    let place = RecordKey::from_number(Table::ClusterConfig, config.number);
+    let signed_config =
+        sign_as_survivor(&signing_key(ledger.node().0 as u8), sign_config(&signing_key(100), config)).to_bytes();
+    let puts = vec![
+        Put { key: place, value: signed_config },
+        Put { key: RecordKey::singleton(Table::MemberList), value: member_list },
+    ];
+    let preconditions = puts.iter().map(|put| Precondition::Exact(put.key, view.version(&put.key))).collect();
+    let txn = Txn { puts, preconditions, ..empty_txn(ledger, 0xee) };
+    assert_eq!((txn.id, &txn.effect), (TxnId([0xee; 16]), &Effect::Records));
+    let lineage = head.config.lineage;
+    let batch = TxnBatch { lineage, generation: 1, author: ledger.node(), signer: 1, txns: vec![txn] };
+    sign_batch(&signing_key(100), batch)
+}
+
+async fn propose_new_generation(ledger: &Ledger) -> Result<TxnOutcome, crate::ProposeFailed> {
+    let mandate = ledger.pending_mandate().expect("it goes on alone");
+    ledger.propose_signed(new_generation_batch(ledger, mandate), LIMIT).await
+}
+
+fn current_generation(ledger: &Ledger) -> u64 {
+    ledger.config_chain().head().map_or(0, |signed_config| signed_config.config.generation)
+}
+
+/// A snapshot in a file, as `snapshot save` writes it.
+pub(super) fn save_snapshot(ledger: &Ledger, node: &SigningKey) -> Vec<u8> {
+    let mut export = ledger.export_snapshot().unwrap().unwrap();
+    let mut bytes = file::encode_header(export.header());
+    let mut last = export.header().snapshot_id();
+    while let Some((part, digest)) = export.next_part().unwrap() {
+        bytes.extend(file::encode_part(&part, &digest));
+        last = digest;
+    }
+    bytes.extend(file::encode_signed_trailer(NodeId(1), node, &last));
+    bytes
+}
+
+async fn snapshot_of_test_cluster() -> Vec<u8> {
+    let ledger = start_with_some_txns(&LedgerRig::new()).await;
+    let bytes = save_snapshot(&ledger, &signing_key(1));
+    ledger.shutdown().await;
+    bytes
+}
+
+/// Restores a file, and returns a mandate to continue with it.
+pub(super) async fn restore_snapshot(ledger: &Ledger, bytes: &[u8]) -> Result<Mandate, RestoreFailed> {
+    let mut restoring = ledger.begin_restore().await?;
+    restoring.feed(bytes).await?;
+    let restored = restoring.finish().await?;
+    assert_eq!(restored.custodians, test_custodians());
+    Ok(new_mandate(&restored.chain, restore_target_member(), RecoverySource::Restored(restored.header.snapshot_id())))
+}
+
+fn has_stored_mandate(rig: &LedgerRig) -> bool {
+    rig.disk.read(Space::Node, b"mandate").unwrap().is_some()
+}
+
+/// Asserts that the node deletes this mandate at its next start, and starts as before.
+async fn assert_mandate_is_discarded(rig: &LedgerRig, ledger: Ledger, mandate: Mandate) -> Ledger {
+    ledger.store_mandate_and_halt(sign_mandate(mandate)).await.unwrap();
+    assert_eq!((rig.fatal_errors().last(), has_stored_mandate(rig)), (Some(&FatalError::Mandated), true));
+    let ledger = rig.restart(ledger).await;
+    assert_eq!((ledger.pending_mandate(), has_stored_mandate(rig), current_generation(&ledger)), (None, false, 1));
+    ledger
+}
+
+#[test]
+fn survivor_stays_in_recovery_mode_until_its_generation_begins() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = start_with_some_txns(&rig).await;
+        let mandate = survivor_mandate(&ledger);
+        ledger.store_mandate_and_halt(sign_mandate(mandate)).await.unwrap();
+        let ledger = rig.restart(ledger).await;
+        assert!(ledger.pending_mandate().is_some());
+        assert_eq!(propose_new_generation(&ledger).await, Ok(TxnOutcome::Accepted(SECOND_GENERATION)));
+        assert_eq!((ledger.pending_mandate(), current_generation(&ledger)), (None, 2));
+        let ledger = rig.restart(ledger).await;
+        let position = ledger.read_index(LIMIT).await.unwrap();
+        assert_eq!((position.revision, position.txn_count), (SECOND_GENERATION, ACKNOWLEDGED + 1));
+    });
+}
+
+#[test]
+fn mandate_is_carried_out_at_most_one_hour_after_it_expired() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = start_with_some_txns(&rig).await;
+        let (end, mandate) = (ledger.log_end(), survivor_mandate(&ledger));
+        let ours = ledger.lineage();
+        ledger.shutdown().await;
+        for (expires_ms, now_ms, kept) in [(5, HOUR_MS + 5, true), (5, HOUR_MS + 6, false)] {
+            let disk = Arc::new(super::MemoryDisk::default());
+            disk.pairs.lock().0 = rig.disk.pairs.lock().0.clone();
+            let disk: Arc<dyn Disk> = disk;
+            let mandate = sign_mandate(Mandate { expires: UnixMs(expires_ms), ..mandate.clone() });
+            crate::recovery::store_mandate(&*disk, mandate).await.unwrap();
+            let log = open_log(&disk);
+            let (carried, now) =
+                crate::recovery::carry_out_stored_mandate(&disk, NodeId(1), ours, &log, UnixMs(now_ms)).await.unwrap();
+            assert_eq!((carried.is_some(), now), (kept, kept), "{now_ms}");
+            assert_eq!(disk.read(Space::Node, b"mandate").unwrap().is_some(), kept);
+            let further = open_log(&disk).last_log_id().map(|last| last.index) > end.map(|end| end.index);
+            assert_eq!(further, kept, "only a carried-out mandate adds a log entry");
+        }
+    });
+}
+
+#[test]
+fn node_in_recovery_mode_accepts_a_second_mandate_even_if_expired() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = start_with_some_txns(&rig).await;
+        let mandate = survivor_mandate(&ledger);
+        ledger.store_mandate_and_halt(sign_mandate(mandate.clone())).await.unwrap();
+        let ledger = rig.restart(ledger).await;
+        // This mandate has expired, but still replaces the first one: a node that votes alone cannot go back to voting
+        // with others.
+        let other = Mandate { nonce: [2; 16], expires: UnixMs(0), ..mandate };
+        ledger.store_mandate_and_halt(sign_mandate(other.clone())).await.unwrap();
+        let ledger = rig.restart(ledger).await;
+        assert_eq!(ledger.pending_mandate().map(|signed| signed.mandate), Some(other));
+        assert_eq!(propose_new_generation(&ledger).await, Ok(TxnOutcome::Accepted(SECOND_GENERATION)));
+    });
+}
+
+#[test]
+fn recovered_node_can_be_recovered_again() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = start_with_some_txns(&rig).await;
+        ledger.store_mandate_and_halt(sign_mandate(survivor_mandate(&ledger))).await.unwrap();
+        let ledger = rig.restart(ledger).await;
+        assert_eq!(propose_new_generation(&ledger).await, Ok(TxnOutcome::Accepted(SECOND_GENERATION)));
+        let (third, ours) = (survivor_mandate(&ledger), ledger.lineage());
+        ledger.shutdown().await;
+        let disk: Arc<dyn Disk> = rig.disk.clone();
+        crate::recovery::store_mandate(&*disk, sign_mandate(third.clone())).await.unwrap();
+        let carried =
+            crate::recovery::carry_out_stored_mandate(&disk, NodeId(1), ours, &open_log(&disk), UnixMs(NOW_MS))
+                .await
+                .unwrap();
+        assert_eq!(
+            (carried.0.map(|signed| signed.mandate), carried.1),
+            (Some(third), true),
+            "the second mandate is carried out too"
+        );
+    });
+}
+
+/// The next config of the chain, with this change.
+fn next_config(chain: &ConfigChain, change: impl FnOnce(&mut ClusterConfig)) -> SignedConfig {
+    let head = chain.head().unwrap();
+    let (number, previous) = (head.config.number + 1, sha256(&[&head.to_bytes()]));
+    let mut config = ClusterConfig { number, previous, ..head.config.clone() };
+    change(&mut config);
+    sign_config(&signing_key(100), config)
+}
+
+/// A config that replaces the shares of [`shares`] with new ones.
+fn config_with_new_shares(chain: &ConfigChain) -> SignedConfig {
+    let (lineage, mut drbg) = (chain.lineage().unwrap(), Drbg::from_seed(Fresh::from_entropy([4; 32])));
+    let root = RootKey::new(1, Secret32::copy_from(&[1; 32]).unwrap());
+    let slot_kek = SlotKek::from_static_key(Secret32::copy_from(&[2; 32]).unwrap());
+    let slot = KeySlot::generate(2, SlotKind::Custodians { epoch: 2 }, &slot_kek, &root, &lineage, &mut drbg);
+    let (custodians, expires) = (test_custodians(), UnixMs(NOW_MS));
+    let next = Custodians { epoch: 2, ..custodians.clone() };
+    let resharing =
+        Resharing { lineage, generation: 1, next: next.clone(), slot, expires, opener: operator_identity() };
+    let consents = sign_consents(&resharing.digest(), &custodians);
+    next_config(chain, |config| {
+        (config.custodians, config.root) = (sha256(&[&next.to_bytes()]), config.root + 1);
+        config.resharing = Some(Box::new(SignedResharing { resharing, custodians, consents }));
+    })
+}
+
+/// An attacker has copied replaced shares, and a state from their time, and begins a generation with both.
+#[test]
+fn mandate_signed_with_replaced_shares_is_a_fork_and_retires_no_node() {
+    run_with_paused_time(async {
+        let ledger = start_with_some_txns(&LedgerRig::new()).await;
+        let before = ledger.config_chain();
+        let begun = new_generation_batch(&ledger, sign_mandate(survivor_mandate(&ledger))).batch.txns.remove(0);
+        let signed_config = begun.puts.iter().find(|put| put.key.table == Table::ClusterConfig).unwrap();
+        let configs = vec![before.head().unwrap().clone(), SignedConfig::from_bytes(&signed_config.value).unwrap()];
+        let theirs = NewerChain { chain: Arc::new(before.with_txn(&begun).unwrap()), configs };
+        let reason =
+            |signed_config| divergence_reason(NodeId(2), &before.with_configs(vec![signed_config]).unwrap(), &theirs);
+        assert_eq!(reason(next_config(&before, |config| config.seal_epoch += 1)), Some(FatalError::Retired));
+        assert_eq!(reason(config_with_new_shares(&before)), Some(FatalError::Forked { generation: 2 }));
+    });
+}
+
+fn open_log(disk: &Arc<dyn Disk>) -> crate::raft::log::RaftLog {
+    struct PanickingObserver;
+    impl crate::LedgerEventObserver for PanickingObserver {
+        fn on_records_changed(&self, _: &[RecordKey], _: &crate::AppliedPosition) {}
+        fn on_snapshot_installed(&self, _: &crate::AppliedPosition) {}
+        fn on_fatal_error(&self, why: &FatalError) {
+            panic!("{why}");
+        }
+    }
+    let watermarks = Arc::new(crate::watermark::WatermarkWriter::open(disk.clone()).ok().unwrap());
+    crate::raft::log::RaftLog::open(disk.clone(), watermarks, crate::HaltHandle::new(Arc::new(PanickingObserver)))
+        .ok()
+        .unwrap()
+}
+
+#[test]
+fn mandate_for_a_longer_log_or_another_cluster_is_discarded() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let mut ledger = start_with_some_txns(&rig).await;
+        let mandate = survivor_mandate(&ledger);
+        let end = ledger.log_end().unwrap();
+        let further = RecoverySource::Survivor(SnapshotLogId { index: end.index + 1_000, ..end });
+        let later = RecoverySource::Survivor(SnapshotLogId { term: end.term + 1_000, ..end });
+        for other in [
+            Mandate { source: further, ..mandate.clone() },
+            Mandate { source: later, ..mandate.clone() },
+            Mandate { lineage: Lineage([9; 32]), ..mandate.clone() },
+        ] {
+            ledger = assert_mandate_is_discarded(&rig, ledger, other).await;
+            assert_eq!(ledger.read_index(LIMIT).await.unwrap().revision, ACKNOWLEDGED);
+        }
+        ledger.store_mandate_and_halt(sign_mandate(survivor_mandate(&ledger))).await.unwrap();
+        assert!(rig.restart(ledger).await.pending_mandate().is_some(), "another one is taken");
+    });
+}
+
+#[test]
+fn mandate_for_a_missing_snapshot_is_discarded() {
+    run_with_paused_time(async {
+        let (bytes, rig) = (snapshot_of_test_cluster().await, restore_target_rig());
+        let ledger = rig.start().await;
+        let mandate = restore_snapshot(&ledger, &bytes).await.unwrap();
+        let other = Mandate { source: RecoverySource::Restored(sha256(&[b"another"])), ..mandate };
+        let ledger = assert_mandate_is_discarded_on_empty_node(&rig, ledger, other).await;
+        let mandate = restore_snapshot(&ledger, &bytes).await.unwrap();
+        ledger.store_mandate_and_halt(sign_mandate(mandate)).await.unwrap();
+        let ledger = rig.restart(ledger).await;
+        assert_eq!(propose_new_generation(&ledger).await, Ok(TxnOutcome::Accepted(SECOND_GENERATION)));
+        assert_eq!((ledger.pending_mandate(), current_generation(&ledger)), (None, 2));
+    });
+}
+
+async fn assert_mandate_is_discarded_on_empty_node(rig: &LedgerRig, ledger: Ledger, mandate: Mandate) -> Ledger {
+    ledger.store_mandate_and_halt(sign_mandate(mandate)).await.unwrap();
+    let ledger = rig.restart(ledger).await;
+    assert_eq!((ledger.pending_mandate(), has_stored_mandate(rig), ledger.lineage()), (None, false, None));
+    ledger
+}
+
+/// The node is in the genesis, so that a new cluster could be initialized on it.
+async fn restore_on_genesis_member() -> (LedgerRig, Ledger, Mandate) {
+    let (bytes, rig) = (snapshot_of_test_cluster().await, LedgerRig::new());
+    let ledger = rig.start().await;
+    let mandate = restore_snapshot(&ledger, &bytes).await.unwrap();
+    (rig, ledger, mandate)
+}
+
+#[test]
+fn restored_snapshot_without_mandate_does_not_block_init() {
+    run_with_paused_time(async {
+        let (rig, ledger, _) = restore_on_genesis_member().await;
+        let ledger = rig.restart(ledger).await;
+        pin_genesis_and_initialize_raft(&ledger).await;
+        assert_eq!(propose_init(&ledger).await, Ok(TxnOutcome::Accepted(1)));
+        let ledger = rig.restart(ledger).await;
+        assert_eq!(ledger.read_index(LIMIT).await.unwrap().revision, 1, "nothing of the snapshot is in it");
+        assert!(matches!(ledger.begin_restore().await.err(), Some(RestoreFailed::NotEmpty)));
+    });
+}
+
+#[test]
+fn mandate_for_a_snapshot_is_discarded_if_another_genesis_is_pinned() {
+    run_with_paused_time(async {
+        let (rig, ledger, mandate) = restore_on_genesis_member().await;
+        let other = Genesis { nonce: [8; 32], ..test_genesis() };
+        ledger.store_mandate_and_halt(sign_mandate(mandate)).await.unwrap();
+        ledger.pin_genesis(&other).await.unwrap();
+        let ledger = rig.restart(ledger).await;
+        assert_eq!((ledger.pending_mandate(), has_stored_mandate(&rig)), (None, false));
+        assert_eq!(ledger.genesis(), Some(other));
+        assert_eq!(ledger.log_end(), None, "and it waits for the init");
+    });
+}
+
+#[test]
+fn node_in_recovery_mode_answers_only_discovery_frames() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = start_with_some_txns(&rig).await;
+        ledger.store_mandate_and_halt(sign_mandate(survivor_mandate(&ledger))).await.unwrap();
+        let ledger = rig.restart(ledger).await;
+        let from = PeerCertificate { key: signing_key(1).public_key(), claimed_id: NodeId(1) };
+        let refusal = |kind| {
+            let (ledger, from) = (ledger.clone(), from);
+            async move { ledger.handle_frame(from, Frame { kind, body: bytes::Bytes::new() }).await.unwrap_err() }
+        };
+        for kind in FrameKind::ALL {
+            assert_eq!(refusal(kind).await.contains("continues alone"), kind != FrameKind::Discovery, "{kind:?}");
+        }
+        assert_eq!(propose_new_generation(&ledger).await, Ok(TxnOutcome::Accepted(SECOND_GENERATION)));
+        assert!(!refusal(FrameKind::Raft).await.contains("continues alone"), "its generation has begun");
+    });
+}
+
+/// How far a recovery had come when the power was cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum RecoveryStage {
+    NotStarted,
+    InRecoveryMode,
+    GenerationBegun,
+}
+
+/// Runs a recovery from the mandate to the new generation, as long as the power lasts.
+async fn recover_until_power_cut(
+    rig: &LedgerRig,
+    power_cut_disk: &PowerCutDisk,
+    ledger: Ledger,
+    mandate: Mandate,
+) -> Option<()> {
+    let kept = ledger.store_mandate_and_halt(sign_mandate(mandate)).await;
+    ledger.shutdown().await;
+    drop(ledger);
+    kept.ok()?;
+    let ledger = rig.start_on_disk(Arc::new(power_cut_disk.clone())).await.ok()?;
+    let begun = propose_new_generation(&ledger).await;
+    ledger.shutdown().await;
+    begun.ok().filter(|_| !power_cut_disk.is_power_cut()).map(drop)
+}
+
+/// After the power cut, the log has one more entry only if the mandate was carried out. If the mandate is for a
+/// snapshot, the same is true of the genesis.
+fn assert_mandate_applied_atomically(rig: &LedgerRig, before: usize) {
+    let log = rig.disk.scan(Space::Log, &[], None, 1_000).unwrap().len();
+    let stored = rig.disk.read(Space::Node, b"mandate").unwrap();
+    let carried_out = stored.is_some_and(|bytes| bytes[2] == 1);
+    assert_eq!(log > before, carried_out, "{log} entries, {before} before");
+    assert!(rig.disk.read(Space::Node, b"genesis").unwrap().is_some() == (carried_out || before > 0));
+}
+
+async fn restart_and_detect_stage(rig: &LedgerRig) -> (Ledger, RecoveryStage) {
+    let ledger = rig.start().await;
+    let stage = match (ledger.pending_mandate().is_some(), current_generation(&ledger)) {
+        (true, _) => RecoveryStage::InRecoveryMode,
+        (false, 2) => RecoveryStage::GenerationBegun,
+        (false, _) => RecoveryStage::NotStarted,
+    };
+    (ledger, stage)
+}
+
+async fn finish_recovery_and_assert_no_loss(ledger: &Ledger, stage: RecoveryStage) {
+    if stage == RecoveryStage::InRecoveryMode {
+        assert_eq!(propose_new_generation(ledger).await, Ok(TxnOutcome::Accepted(SECOND_GENERATION)));
+    }
+    ledger.read_index(LIMIT).await.unwrap();
+    assert_eq!((ledger.pending_mandate(), current_generation(ledger)), (None, 2));
+    assert_eq!(ledger.applied_position().txn_count, ACKNOWLEDGED + 1, "nothing is lost");
+}
+
+#[test]
+fn survivor_recovery_withstands_a_power_cut_at_any_write() {
+    run_with_paused_time(async {
+        let mut seen = Vec::new();
+        for left in 0.. {
+            let rig = LedgerRig::new();
+            start_with_some_txns(&rig).await.shutdown().await;
+            let power_cut_disk = PowerCutDisk::new(rig.disk.clone(), i64::MAX);
+            let ledger = rig.start_on_disk(Arc::new(power_cut_disk.clone())).await.unwrap();
+            ledger.read_index(LIMIT).await.unwrap();
+            let (mandate, before) =
+                (survivor_mandate(&ledger), rig.disk.scan(Space::Log, &[], None, 1_000).unwrap().len());
+            power_cut_disk.set_writes_left(left);
+            let whole = recover_until_power_cut(&rig, &power_cut_disk, ledger, mandate).await;
+            assert_mandate_applied_atomically(&rig, before);
+            if left % 2 == 0 {
+                power_cut_disk.lose_unsynced();
+            }
+            let (mut ledger, stage) = restart_and_detect_stage(&rig).await;
+            seen.push(stage);
+            if stage == RecoveryStage::NotStarted {
+                assert_eq!(ledger.read_index(LIMIT).await.unwrap().revision, ACKNOWLEDGED);
+                ledger.store_mandate_and_halt(sign_mandate(survivor_mandate(&ledger))).await.unwrap();
+                ledger = rig.restart(ledger).await;
+            }
+            finish_recovery_and_assert_no_loss(
+                &ledger,
+                if stage == RecoveryStage::GenerationBegun { stage } else { RecoveryStage::InRecoveryMode },
+            )
+            .await;
+            ledger.shutdown().await;
+            if whole.is_some() {
+                break;
+            }
+        }
+        assert_all_stages_seen_in_order(&seen);
+    });
+}
+
+#[test]
+fn snapshot_recovery_withstands_a_power_cut_at_any_write() {
+    run_with_paused_time(async {
+        let (bytes, mut seen) = (snapshot_of_test_cluster().await, Vec::new());
+        for left in 0.. {
+            let rig = restore_target_rig();
+            let power_cut_disk = PowerCutDisk::new(rig.disk.clone(), i64::MAX);
+            let ledger = rig.start_on_disk(Arc::new(power_cut_disk.clone())).await.unwrap();
+            power_cut_disk.set_writes_left(left);
+            let whole = match restore_snapshot(&ledger, &bytes).await {
+                Ok(mandate) => recover_until_power_cut(&rig, &power_cut_disk, ledger, mandate).await,
+                Err(_) => {
+                    ledger.shutdown().await;
+                    None
+                }
+            };
+            assert_mandate_applied_atomically(&rig, 0);
+            if left % 2 == 0 {
+                power_cut_disk.lose_unsynced();
+            }
+            let (mut ledger, stage) = restart_and_detect_stage(&rig).await;
+            seen.push(stage);
+            if stage == RecoveryStage::NotStarted {
+                assert_eq!((ledger.lineage(), ledger.log_end()), (None, None));
+                let mandate = restore_snapshot(&ledger, &bytes).await.unwrap();
+                ledger.store_mandate_and_halt(sign_mandate(mandate)).await.unwrap();
+                ledger = rig.restart(ledger).await;
+            }
+            finish_recovery_and_assert_no_loss(
+                &ledger,
+                if stage == RecoveryStage::GenerationBegun { stage } else { RecoveryStage::InRecoveryMode },
+            )
+            .await;
+            ledger.shutdown().await;
+            if whole.is_some() {
+                break;
+            }
+        }
+        assert_all_stages_seen_in_order(&seen);
+    });
+}
+
+fn assert_all_stages_seen_in_order(seen: &[RecoveryStage]) {
+    assert!(seen.is_sorted(), "later cuts come no less far: {seen:?}");
+    assert!(
+        [RecoveryStage::NotStarted, RecoveryStage::InRecoveryMode, RecoveryStage::GenerationBegun]
+            .iter()
+            .all(|stage| seen.contains(stage)),
+        "{seen:?}"
+    );
+}

@@ -1,0 +1,116 @@
+//! Requests that are too long or cannot be decoded do not reach a handler: tonic refuses them. This module adds a
+//! reason to those refusals, and audits and counts them like all other requests.
+
+use super::{ClientConnection, status};
+use crate::service::Service;
+use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::policy::Operation;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tonic::Code;
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderMap, Request, Response, Uri};
+use tonic::server::NamedService;
+
+type BoxedResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+
+/// Wraps a gRPC server, and replaces tonic's refusals of malformed requests with the node's own.
+#[derive(Clone)]
+pub(super) struct MalformedRequestLayer<S> {
+    server: S,
+    service: Arc<Service>,
+    too_long: &'static str,
+}
+
+impl<S> MalformedRequestLayer<S> {
+    /// `too_long` is the error text for a request above the server's size limit.
+    pub fn new(server: S, service: &Arc<Service>, too_long: &'static str) -> Self {
+        MalformedRequestLayer { server, service: service.clone(), too_long }
+    }
+}
+
+impl<S: NamedService> NamedService for MalformedRequestLayer<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S> tonic::codegen::Service<Request<Body>> for MalformedRequestLayer<S>
+where
+    S: tonic::codegen::Service<
+            Request<Body>,
+            Response = Response<Body>,
+            Error = Infallible,
+            Future = BoxedResponseFuture,
+        >,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = CheckedResponseFuture;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.server.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> CheckedResponseFuture {
+        let connection = request.extensions().get::<ClientConnection>().cloned().unwrap_or_default();
+        let request_info = RequestInfo {
+            service: self.service.clone(),
+            path: request.uri().clone(),
+            connection,
+            too_long: self.too_long,
+        };
+        CheckedResponseFuture { answer: self.server.call(request), request_info: Some(request_info) }
+    }
+}
+
+pub(super) struct CheckedResponseFuture {
+    answer: BoxedResponseFuture,
+    /// None once the answer was replaced.
+    request_info: Option<RequestInfo>,
+}
+
+impl Future for CheckedResponseFuture {
+    type Output = Result<Response<Body>, Infallible>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        loop {
+            let Ok(answer) = ready!(self.answer.as_mut().poll(cx));
+            match (decode_failure_code(answer.headers()), self.request_info.take()) {
+                (Some(code), Some(request_info)) => self.answer = Box::pin(request_info.refuse_and_audit(code)),
+                (None, _) | (_, None) => return Poll::Ready(Ok(answer)),
+            }
+        }
+    }
+}
+
+/// The status code, if tonic itself refused the request. Refusals by handlers differ in that they have details.
+fn decode_failure_code(headers: &HeaderMap) -> Option<Code> {
+    let code = Code::from_bytes(headers.get("grpc-status")?.as_bytes());
+    let by_tonic = !headers.contains_key("grpc-status-details-bin");
+    (by_tonic && matches!(code, Code::Internal | Code::OutOfRange)).then_some(code)
+}
+
+/// What is needed to refuse and record a request if tonic cannot read it.
+struct RequestInfo {
+    service: Arc<Service>,
+    path: Uri,
+    connection: ClientConnection,
+    too_long: &'static str,
+}
+
+impl RequestInfo {
+    async fn refuse_and_audit(self, code: Code) -> Result<Response<Body>, Infallible> {
+        let error: Error = match code {
+            Code::OutOfRange => InvalidRequest::TooLong(self.too_long).into(),
+            _ => InvalidRequest::BadRequest("a message as the .proto files of claviger.v1 describe it").into(),
+        };
+        let Some(operation) = Operation::from_rpc(self.path.path()) else {
+            return Ok(status::from_error(error).into_http());
+        };
+        let ctx = self.service.begin_request(self.connection.caller(), operation);
+        let refused = ctx.authenticated().and(Err::<Infallible, _>(error));
+        let Err(error) = ctx.audit_answer(refused).await.into_inner();
+        Ok(status::from_error(error).into_http())
+    }
+}

@@ -1,0 +1,128 @@
+//! Detects clients that do not read the responses sent to them.
+
+use claviger_env::runtime::{self, Instant};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Longest time for which a client may read nothing of a response, in milliseconds. The operating system of a slow
+/// reader accepts megabytes at once, and then nothing until the reader has processed them.
+const RESPONSE_STALL_MS_MAX: u64 = 30_000;
+/// The same for a stream, whose reader may pause: for example, to read a file in a pager.
+const STREAM_STALL_MS_MAX: u64 = crate::service::STREAM_IDLE_MS_MAX;
+
+/// Tracks the responses and stream messages that are being sent on one connection.
+#[derive(Debug)]
+pub struct SendTracker(Mutex<SendsInProgress>);
+
+#[derive(Debug)]
+struct SendsInProgress {
+    responses: usize,
+    stream_messages: usize,
+    /// When the client last read something, or when sending resumed.
+    since: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SendKind {
+    Response,
+    /// A message of a stream, whose reader may pause.
+    Stream,
+}
+
+/// Counts one response or stream message as being sent, until this guard is dropped.
+#[derive(Debug)]
+pub struct SendGuard {
+    tracker: Arc<SendTracker>,
+    kind: SendKind,
+}
+
+impl Default for SendTracker {
+    fn default() -> Self {
+        SendTracker(Mutex::new(SendsInProgress { responses: 0, stream_messages: 0, since: runtime::now() }))
+    }
+}
+
+impl SendTracker {
+    pub fn begin_send(self: &Arc<Self>, kind: SendKind) -> SendGuard {
+        let mut sends = self.0.lock();
+        // A paused stream may already have waited longer than a response may, so the first response restarts the timer.
+        if sends.responses + sends.stream_messages == 0 || (kind == SendKind::Response && sends.responses == 0) {
+            sends.since = runtime::now();
+        }
+        *sends.count_mut(kind) += 1;
+        SendGuard { tracker: self.clone(), kind }
+    }
+
+    /// True if data waits to be sent, and the client has read nothing for too long.
+    pub fn is_client_stalled(&self) -> bool {
+        let sends = self.0.lock();
+        let limit = match (sends.responses, sends.stream_messages) {
+            (0, 0) => return false,
+            (0, _) => STREAM_STALL_MS_MAX,
+            (_, _) => RESPONSE_STALL_MS_MAX,
+        };
+        runtime::now().since(sends.since) > Duration::from_millis(limit)
+    }
+}
+
+impl SendsInProgress {
+    fn count_mut(&mut self, kind: SendKind) -> &mut usize {
+        match kind {
+            SendKind::Response => &mut self.responses,
+            SendKind::Stream => &mut self.stream_messages,
+        }
+    }
+}
+
+impl Drop for SendGuard {
+    fn drop(&mut self) {
+        let mut sends = self.tracker.0.lock();
+        *sends.count_mut(self.kind) -= 1;
+        sends.since = runtime::now();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::advance;
+
+    #[tokio::test(start_paused = true)]
+    async fn client_that_reads_nothing_of_a_response_is_stalled() {
+        let (tracker, almost) = (Arc::new(SendTracker::default()), Duration::from_millis(RESPONSE_STALL_MS_MAX));
+        advance(2 * almost).await;
+        assert!(!tracker.is_client_stalled(), "nothing is sent");
+        let (first, second) = (tracker.begin_send(SendKind::Response), tracker.begin_send(SendKind::Response));
+        advance(almost).await;
+        assert!(!tracker.is_client_stalled());
+        drop(first);
+        advance(almost).await;
+        assert!(!tracker.is_client_stalled(), "it took something");
+        advance(Duration::from_millis(1)).await;
+        assert!(tracker.is_client_stalled());
+        drop(second);
+        assert!(!tracker.is_client_stalled(), "it took everything");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn response_beside_a_paused_stream_has_its_own_timeout() {
+        let tracker = Arc::new(SendTracker::default());
+        let _piece = tracker.begin_send(SendKind::Stream);
+        advance(Duration::from_millis(2 * RESPONSE_STALL_MS_MAX)).await;
+        let _answer = tracker.begin_send(SendKind::Response);
+        assert!(!tracker.is_client_stalled());
+        advance(Duration::from_millis(RESPONSE_STALL_MS_MAX + 1)).await;
+        assert!(tracker.is_client_stalled());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stream_reader_may_pause_up_to_the_stream_timeout() {
+        let tracker = Arc::new(SendTracker::default());
+        let _piece = tracker.begin_send(SendKind::Stream);
+        advance(Duration::from_millis(STREAM_STALL_MS_MAX)).await;
+        assert!(!tracker.is_client_stalled());
+        advance(Duration::from_millis(1)).await;
+        assert!(tracker.is_client_stalled());
+    }
+}

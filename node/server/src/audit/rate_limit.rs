@@ -1,0 +1,116 @@
+//! Limits the audit records that a certificate can cause by calls that are refused or need no right: otherwise any
+//! holder of a certificate could fill the disk. Above the limit, similar calls share one record a second, and their
+//! responses wait for that record.
+
+use super::{AuditLog, AuditLogFailed};
+use claviger_core::audit::{AuditRecord, OutcomeCode};
+use claviger_core::name::KeyHash;
+use claviger_core::policy::{AccessRule, AllowedCallers};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Records that a certificate may cause in a burst.
+pub(crate) const BURST_RECORDS_MAX: u32 = 1_000;
+/// A certificate may cause one more record after this time.
+const REFILL_INTERVAL: Duration = Duration::from_millis(100);
+const TRACKED_CERTIFICATES_MAX: usize = 4_096;
+
+/// For each certificate, the time until which its allowance is used up, in boottime.
+#[derive(Default)]
+pub(crate) struct RecordRateLimiter(Mutex<BTreeMap<Option<KeyHash>, Duration>>);
+
+impl RecordRateLimiter {
+    /// Takes `records` from the allowance of a certificate. False if it is used up.
+    fn try_acquire(&self, key_hash: Option<KeyHash>, records: u32, now: Duration) -> bool {
+        let mut used = self.0.lock();
+        let until = used.get(&key_hash).map_or(now, |until| now.max(*until));
+        if until - now >= REFILL_INTERVAL * BURST_RECORDS_MAX {
+            return false;
+        }
+        if used.len() >= TRACKED_CERTIFICATES_MAX {
+            used.retain(|_, until| *until > now);
+        }
+        if used.len() >= TRACKED_CERTIFICATES_MAX {
+            used.pop_first();
+        }
+        used.insert(key_hash, until + REFILL_INTERVAL * records);
+        true
+    }
+}
+
+impl AuditLog {
+    /// Writes the audit records of one caller's requests. The answers may be sent when this completes.
+    pub(crate) async fn write_rate_limited(
+        &self,
+        mut records: Vec<AuditRecord>,
+        now: Duration,
+    ) -> Result<(), AuditLogFailed> {
+        match self.apply_rate_limit(&mut records, now) {
+            true => self.write_with_next_flush(records).await,
+            false => self.write_with_group_commit(records).await,
+        }
+    }
+
+    /// Writes the audit records of requests that get no response, because the caller has disconnected.
+    pub(crate) fn write_for_abandoned_request(&self, mut records: Vec<AuditRecord>, now: Duration) {
+        // If the audit log cannot be written, it keeps the records and refuses the next call.
+        match self.apply_rate_limit(&mut records, now) {
+            true => drop(self.write_with_next_flush(records)),
+            false => _ = self.write_all(records),
+        }
+    }
+
+    /// Charges the records to the caller's allowance. If that is used up, returns true and removes keys and revisions
+    /// from the rate-limited records, so that they can be merged.
+    pub(crate) fn apply_rate_limit(&self, records: &mut [AuditRecord], now: Duration) -> bool {
+        let Some(key_hash) = records.first().map(|record| record.key_hash) else { return false };
+        let mut limited: Vec<&mut AuditRecord> =
+            records.iter_mut().filter(|record| is_subject_to_rate_limit(record)).collect();
+        let count = u32::try_from(limited.len()).unwrap_or(u32::MAX);
+        if count == 0 || self.rate_limiter.try_acquire(key_hash, count, now) {
+            return false;
+        }
+        for record in &mut limited {
+            (record.resource, record.destination, record.revision) = (None, None, 0);
+        }
+        true
+    }
+}
+
+/// True if the record is of a call that needs no right, or that was refused. A call that has proposed a transaction is
+/// never rate-limited: it may have taken effect.
+fn is_subject_to_rate_limit(record: &AuditRecord) -> bool {
+    let rule = record.operation.and_then(AccessRule::for_operation);
+    record.txn.is_none()
+        && (record.outcome != OutcomeCode::Ok || rule.is_some_and(|rule| rule.callers == AllowedCallers::Anyone))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rate_limiter_allows_a_burst_then_ten_records_a_second() {
+        let (limiter, key_hash) = (RecordRateLimiter::default(), Some(KeyHash([1; 32])));
+        let count_allowed = |from: Duration| (0..).take_while(|_| limiter.try_acquire(key_hash, 1, from)).count();
+        assert_eq!(count_allowed(Duration::ZERO), 1_000);
+        assert_eq!(count_allowed(Duration::from_secs(1)), 10);
+        assert!(limiter.try_acquire(Some(KeyHash([2; 32])), 1, Duration::from_secs(1)), "others have their own");
+        assert_eq!(count_allowed(Duration::from_secs(3_600)), 1_000);
+    }
+
+    #[test]
+    fn rate_limiter_tracks_a_bounded_number_of_certificates() {
+        // First with the certificates 1 ms apart, then with all at the same time.
+        for apart_ms in [1, 0] {
+            let limiter = RecordRateLimiter::default();
+            for n in 0..6_000_u32 {
+                let mut hash = [0; 32];
+                hash[..4].copy_from_slice(&n.to_be_bytes());
+                assert!(limiter.try_acquire(Some(KeyHash(hash)), 1, Duration::from_millis((n * apart_ms).into())));
+            }
+            assert!(limiter.0.lock().len() <= TRACKED_CERTIFICATES_MAX, "{apart_ms} ms apart");
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! The keys that an open node has used: their records, their material, and the day of their last use.
+
+use super::KeyAccess;
+use crate::seal::UnsealedKeys;
+use claviger_core::audit::ResourceTag;
+use claviger_core::buggify;
+use claviger_core::ciphertext::MessageKey;
+use claviger_core::crypto::private::PrivateKey;
+use claviger_core::decide::{self, KeyUses};
+use claviger_core::error::{Error, InternalError, InvalidRequest};
+use claviger_core::key::{KeyRecord, KeyVersion, LastUse};
+use claviger_core::material::Material;
+use claviger_core::name::KeyName;
+use claviger_core::policy::{Permit, action::GetKey};
+use claviger_core::record::{RecordKey, RecordView, Table, Version};
+use claviger_core::sharded_map::ShardedMap;
+use claviger_core::time::UnixMs;
+use claviger_env::{entropy, runtime};
+use claviger_ledger::LedgerView;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Keys cached at once, at most; each takes about a kilobyte. A key that is not cached costs two reads of the disk, which doubles
+/// the cost of an encryption.
+const CACHED_KEYS_MAX: usize = 1 << 21;
+const KEYS_FREED_IN_PLACE_MAX: usize = 10_000;
+/// Messages under one salt, at most. Each has a random nonce of 96 bits, so a repeated one is practically impossible.
+const SALT_MESSAGES_MAX: u32 = 1 << 16;
+const SALT_AGE_MAX: Duration = Duration::from_secs(1);
+/// From this many messages within [`SALT_AGE_MAX`] on, a key's messages share one message key. Keeping a message key
+/// for every key would double the size of the cache.
+const SHARED_SALT_MESSAGES_MIN: u32 = 4;
+/// A placeholder time for a `TxnContext` that only reads.
+const UNUSED_TIME: UnixMs = UnixMs(0);
+
+/// The keys that were cached since the node was opened. Wiped with [`Opened`] when the node is sealed.
+#[derive(Default)]
+pub struct KeyCache {
+    index: RwLock<KeyIndex>,
+    /// Each key version's first use of the day, until that is stored in the ledger.
+    unstored_uses: Mutex<KeyUses>,
+}
+
+#[derive(Default)]
+struct KeyIndex {
+    by_name: ShardedMap<KeyName, Arc<CachedKey>>,
+    by_record_key: BTreeMap<RecordKey, Arc<CachedKey>>,
+    by_tag: BTreeMap<ResourceTag, Arc<CachedKey>>,
+}
+
+/// A key, as its record was at `version`.
+pub(super) struct CachedKey {
+    record_key: RecordKey,
+    version: Version,
+    /// The tag that replaces the key's name in the audit log.
+    tag: ResourceTag,
+    pub record: KeyRecord,
+    /// Sorted by number.
+    versions: Mutex<Vec<OpenVersion>>,
+    salt_state: Mutex<SaltState>,
+}
+
+struct OpenVersion {
+    number: u32,
+    last_used_day: u32,
+    material: Arc<Material>,
+    private: Option<Arc<PrivateKey>>,
+}
+
+/// The messages since `since`, and the message key that they share.
+#[derive(Default)]
+struct SaltState {
+    key: Option<Arc<MessageKey>>,
+    messages: u32,
+    since: Duration,
+}
+
+impl KeyCache {
+    /// Drops the keys whose records changed.
+    pub fn evict_changed(&self, changed: &[RecordKey]) {
+        if buggify!("the vault forgets everything") {
+            return self.clear();
+        }
+        let mut index = self.index.write();
+        changed
+            .iter()
+            .filter(|record_key| record_key.table == Table::Key)
+            .for_each(|record_key| index.remove(record_key));
+    }
+
+    /// Frees the keys on another thread: freeing a million keys takes longer than an election.
+    pub fn clear(&self) {
+        let index = std::mem::take(&mut *self.index.write());
+        if index.by_record_key.len() > KEYS_FREED_IN_PLACE_MAX {
+            crate::node::spawn_detached(runtime::run_blocking(move || drop(index)));
+        }
+    }
+
+    pub fn audit_tag(&self, name: &KeyName) -> Option<ResourceTag> {
+        self.index.read().by_name.get(name).map(|key| key.tag)
+    }
+
+    pub fn key_name_of_tag(&self, tag: &ResourceTag) -> Option<KeyName> {
+        self.index.read().by_tag.get(tag).map(|key| key.record.name.clone())
+    }
+
+    /// Up to `limit` uses to store in the ledger. They stay here until [`KeyCache::mark_uses_stored`].
+    pub fn unstored_uses(&self, limit: usize) -> KeyUses {
+        self.unstored_uses.lock().iter().take(limit).map(|(version, day)| (version.clone(), *day)).collect()
+    }
+
+    pub fn mark_uses_stored(&self, stored: &KeyUses) {
+        let mut uses = self.unstored_uses.lock();
+        for (version, day) in stored {
+            if uses.get(version) == Some(day) {
+                uses.remove(version);
+            }
+        }
+    }
+
+    pub fn unstored_use_count(&self) -> usize {
+        self.unstored_uses.lock().len()
+    }
+
+    /// Does not read the disk if the key is cached.
+    pub fn has_label(
+        &self,
+        opened: &UnsealedKeys,
+        view: &LedgerView,
+        permit: Permit<GetKey>,
+        label: (&str, &str),
+    ) -> Result<bool, Error> {
+        let key = self.get_or_load(opened, view, permit.key())?;
+        Ok(key.record.labels.iter().any(|(name, value)| (name.as_str(), value.as_str()) == label))
+    }
+
+    /// The key's state at `view`. The error reveals that a key is absent, so the caller's rights must be checked first.
+    pub(super) fn get_or_load(
+        &self,
+        opened: &UnsealedKeys,
+        view: &LedgerView,
+        name: &KeyName,
+    ) -> Result<Arc<CachedKey>, Error> {
+        let cached = self.index.read().by_name.get(name).cloned();
+        if let Some(key) = cached.filter(|key| view.version(&key.record_key) == key.version) {
+            return Ok(key);
+        }
+        let (record, version) =
+            decide::read_key(&opened.txn_ctx(view, UNUSED_TIME), name)?.ok_or(InvalidRequest::NotFound)?;
+        let (audit_key, tag) = opened.keyring.audit_tag(name.to_string().as_bytes());
+        let (record_key, tag) = (opened.keyring.key_record_key(name), ResourceTag { key: audit_key, tag });
+        let key = Arc::new(CachedKey {
+            record_key,
+            version,
+            tag,
+            record,
+            versions: Mutex::new(Vec::with_capacity(1)),
+            salt_state: Mutex::default(),
+        });
+        self.index.write().insert(&key);
+        Ok(key)
+    }
+}
+
+impl KeyIndex {
+    fn insert(&mut self, key: &Arc<CachedKey>) {
+        // Record keys are HMACs, so evicting the neighbour evicts a random key.
+        if (self.by_record_key.len() >= CACHED_KEYS_MAX || buggify!("the vault is full"))
+            && let Some((&neighbour, _)) = self.by_record_key.range(key.record_key..).chain(&self.by_record_key).next()
+        {
+            self.remove(&neighbour);
+        }
+        self.by_record_key.insert(key.record_key, key.clone());
+        self.by_tag.insert(key.tag, key.clone());
+        self.by_name.insert(key.record.name.clone(), key.clone());
+    }
+
+    fn remove(&mut self, record_key: &RecordKey) {
+        if let Some(key) = self.by_record_key.remove(record_key) {
+            self.by_name.remove(&key.record.name);
+            self.by_tag.remove(&key.tag);
+        }
+    }
+}
+
+impl CachedKey {
+    /// That version, or the primary one for 0, if it may be used.
+    pub fn usable_version(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
+        self.record.version_for_decryption(if number == 0 { self.record.primary } else { number })
+    }
+
+    /// The material of a version whose state was checked. Records the use.
+    pub fn use_material(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<Material>, Error> {
+        let (mut version, today) =
+            (self.open_version(access, number)?, LastUse::day_number(access.view.applied_position().cluster_time));
+        if version.last_used_day < today {
+            version.last_used_day = today;
+            access.opened.key_cache.unstored_uses.lock().insert((self.record.name.clone(), number), today);
+        }
+        Ok(version.material.clone())
+    }
+
+    /// As [`CachedKey::private_key`], and records the use.
+    pub fn use_private_key(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<PrivateKey>, Error> {
+        self.use_material(access, number)?;
+        self.private_key(access, number)
+    }
+
+    /// The parsed key of a version whose state was checked.
+    pub fn private_key(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<PrivateKey>, Error> {
+        if self.record.algorithm.is_slow() {
+            access.require_worker_thread()?;
+        }
+        let material = match &*self.open_version(access, number)? {
+            OpenVersion { private: Some(private), .. } => return Ok(private.clone()),
+            version => version.material.clone(),
+        };
+        // Without the lock: checking an RSA key takes milliseconds.
+        let parsed = PrivateKey::parse(self.record.algorithm, material.secret());
+        let private = Arc::new(parsed.ok_or(InternalError("the material of a key does not fit its algorithm"))?);
+        Ok(self.open_version(access, number)?.private.insert(private).clone())
+    }
+
+    /// The message key under the current salt, or under a new one. `number`: the primary version of the key.
+    pub fn message_key(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<MessageKey>, Error> {
+        let mut salt_state = self.salt_state.lock();
+        let is_old =
+            salt_state.messages >= SALT_MESSAGES_MAX || access.now.saturating_sub(salt_state.since) >= SALT_AGE_MAX;
+        if is_old || buggify!("a salt is drawn early") {
+            *salt_state = SaltState { key: None, messages: 0, since: access.now };
+        }
+        salt_state.messages += 1;
+        if let Some(key) = &salt_state.key {
+            return Ok(key.clone());
+        }
+        let material = self.use_material(access, number)?;
+        let key = Arc::new(MessageKey::for_encryption(&material, entropy::draw_fresh(access.entropy)));
+        salt_state.key = (salt_state.messages >= SHARED_SALT_MESSAGES_MIN).then(|| key.clone());
+        Ok(key)
+    }
+
+    fn open_version(&self, access: &KeyAccess<'_>, number: u32) -> Result<MappedMutexGuard<'_, OpenVersion>, Error> {
+        let mut versions = self.versions.lock();
+        let at = versions.partition_point(|version| version.number < number);
+        if versions.get(at).is_none_or(|version| version.number != number) {
+            let material =
+                decide::read_material(&access.opened.txn_ctx(access.view, UNUSED_TIME), &self.record, number)?;
+            versions.insert(at, OpenVersion { number, last_used_day: 0, material: Arc::new(material), private: None });
+        }
+        Ok(MutexGuard::map(versions, |versions| &mut versions[at]))
+    }
+}

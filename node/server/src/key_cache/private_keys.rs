@@ -1,0 +1,188 @@
+//! Signs, verifies, decapsulates, and wraps keys. In all of these, version 0 means the primary one.
+
+use super::{DecryptOutput, KeyAccess};
+use claviger_core::algorithm::{Algorithm, Purpose};
+use claviger_core::crypto::key_wrap::{self, WrapRecipient};
+use claviger_core::crypto::private::SignInput;
+use claviger_core::crypto::{jose, key_encoding};
+use claviger_core::decide::VersionId;
+use claviger_core::error::{Error, InternalError, InvalidRequest};
+use claviger_core::policy::{
+    Decapsulate, ExportKeyVersion, GetPublicKey, GetPublicKeySet, ImportKey, Permit, Sign, SignVersion, Verify,
+};
+use claviger_core::secret::SecretBytes;
+use claviger_env::entropy;
+
+/// Most versions in a public key set. Verifiers fetch the set often, and an RSA key is slow to open.
+const KEY_SET_VERSIONS_MAX: usize = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum SignatureEncoding {
+    Der,
+    Jws,
+}
+
+pub struct PublicKeySet {
+    /// JSON (RFC 7517 §5).
+    pub jwks: String,
+    pub primary: u32,
+}
+
+pub struct VersionedSignature {
+    pub signature: Vec<u8>,
+    pub version: u32,
+}
+
+pub struct PublicKey {
+    /// A SubjectPublicKeyInfo.
+    pub der: Vec<u8>,
+    pub algorithm: Algorithm,
+    pub version: u32,
+}
+
+pub struct ExportedKeyVersion {
+    pub wrapped: Vec<u8>,
+    pub algorithm: Algorithm,
+    pub id: VersionId,
+}
+
+pub fn sign(access: &KeyAccess<'_>, permit: Permit<Sign>, input: &SignInput) -> Result<VersionedSignature, Error> {
+    let key = access.key_for_purpose(permit.key(), Purpose::Sign)?;
+    let version = key.record.version_for_encryption()?.number;
+    Ok(VersionedSignature { signature: key.use_private_key(access, version)?.sign(input)?, version })
+}
+
+pub fn sign_version(
+    access: &KeyAccess<'_>,
+    permit: Permit<SignVersion>,
+    input: &SignInput,
+    version: u32,
+    format: SignatureEncoding,
+) -> Result<VersionedSignature, Error> {
+    let key = access.key_for_purpose(permit.key(), Purpose::Sign)?;
+    let version = key.record.version_for_signing(if version == 0 { key.record.primary } else { version })?.number;
+    let der = key.use_private_key(access, version)?.sign(input)?;
+    let signature = match format {
+        SignatureEncoding::Der => der,
+        SignatureEncoding::Jws => {
+            jose::signature_to_jws(key.record.algorithm, &der).ok_or(InternalError("a signature is not in DER"))?
+        }
+    };
+    Ok(VersionedSignature { signature, version })
+}
+
+/// Returns the key version that verified the signature.
+pub fn verify(
+    access: &KeyAccess<'_>,
+    permit: Permit<Verify>,
+    input: &SignInput,
+    signed: &VersionedSignature,
+) -> Result<u32, Error> {
+    let key = access.key_for_purpose(permit.key(), Purpose::Sign)?;
+    let version = key.usable_version(signed.version)?.number;
+    key.use_private_key(access, version)?.verify(input, &signed.signature).map(|()| version)
+}
+
+pub fn decapsulate(
+    access: &KeyAccess<'_>,
+    permit: Permit<Decapsulate>,
+    ciphertext: &[u8],
+    version: u32,
+) -> Result<DecryptOutput, Error> {
+    let key = access.key_for_purpose(permit.key(), Purpose::Decapsulate)?;
+    let version = key.usable_version(version)?.number;
+    Ok(DecryptOutput {
+        plaintext: key.use_private_key(access, version)?.decapsulate(ciphertext)?,
+        version,
+        is_primary: version == key.record.primary,
+    })
+}
+
+pub fn public_key(access: &KeyAccess<'_>, permit: Permit<GetPublicKey>, version: u32) -> Result<PublicKey, Error> {
+    let key = access.key_for_purpose(permit.key(), Purpose::PublicKey)?;
+    let version = key.usable_version(version)?.number;
+    Ok(PublicKey {
+        der: key.private_key(access, version)?.public_key().to_vec(),
+        algorithm: key.record.algorithm,
+        version,
+    })
+}
+
+pub fn public_key_set(access: &KeyAccess<'_>, permit: Permit<GetPublicKeySet>) -> Result<PublicKeySet, Error> {
+    let key = access.key_for_purpose(permit.key(), Purpose::PublicKey)?;
+    let record = &key.record;
+    let usable = record.versions.iter().rev().filter(|version| record.version_for_decryption(version.number).is_ok());
+    let mut keys = Vec::new();
+    for version in usable.take(KEY_SET_VERSIONS_MAX) {
+        let jwk = jose::to_jwk(
+            &record.name,
+            version.number,
+            record.algorithm,
+            key.private_key(access, version.number)?.public_key(),
+        );
+        keys.push(jwk.ok_or(InvalidRequest::FailedPrecondition(
+            "the algorithm of this key has no JWK; ask for the public key in PEM",
+        ))?);
+    }
+    if keys.is_empty() {
+        // The reason why the primary version cannot be used.
+        record.version_for_encryption()?;
+    }
+    Ok(PublicKeySet { jwks: format!("{{\"keys\":[{}]}}", keys.join(",")), primary: record.primary })
+}
+
+/// The secret to store for an imported key. The permit names the wrapping key.
+pub fn unwrap_key(
+    access: &KeyAccess<'_>,
+    permit: Permit<ImportKey>,
+    algorithm: Algorithm,
+    wrapped: &[u8],
+) -> Result<SecretBytes, Error> {
+    let bad_wrapping_key = InvalidRequest::BadField(
+        "wrapping_key",
+        "must be an enabled key with the algorithm RSA_OAEP_4096_SHA256_AES_256",
+    );
+    let key = match access.key_for_purpose(permit.key(), Purpose::Unwrap) {
+        Err(Error::InvalidRequest(_)) => return Err(bad_wrapping_key.into()),
+        key => key?,
+    };
+    // A wrapped key does not name its version, and may have been wrapped before a rotation.
+    let versions = key.record.versions.iter().rev().map(|version| version.number);
+    let mut enabled = versions.filter(|number| key.record.version_for_decryption(*number).is_ok()).peekable();
+    enabled.peek().ok_or(bad_wrapping_key)?;
+    let mut encoded = Err("is damaged, or was wrapped for another wrapping key, or for a version that is not enabled");
+    for number in enabled {
+        if let Some(unwrapped) = key_wrap::unwrap(&*key.private_key(access, number)?, wrapped) {
+            key.use_material(access, number)?;
+            encoded = Ok(unwrapped);
+            break;
+        }
+    }
+    let secret = encoded.and_then(|encoded| key_encoding::decode(algorithm, &encoded));
+    Ok(secret.map_err(|reason| InvalidRequest::BadField("wrapped_key", reason))?)
+}
+
+/// Call this only after the transaction of the export was accepted.
+pub fn export_key_version(
+    access: &KeyAccess<'_>,
+    permit: Permit<ExportKeyVersion>,
+    number: u32,
+    recipient: &WrapRecipient,
+) -> Result<ExportedKeyVersion, Error> {
+    access.require_worker_thread()?;
+    let key = access.key_by_name(permit.key())?;
+    let id = VersionId {
+        key: key.record.id,
+        number,
+        material: key.record.version_for_decryption(number)?.material,
+        check: None,
+    };
+    let (algorithm, material) = (key.record.algorithm, key.use_material(access, number)?);
+    let encoded = key_encoding::encode(algorithm, material.secret()).filter(|_| material.context().exportable);
+    let encoded = encoded.ok_or(InternalError("the material of this key cannot be exported"))?;
+    Ok(ExportedKeyVersion {
+        wrapped: recipient.wrap(&encoded, entropy::draw_fresh(access.entropy))?,
+        algorithm,
+        id: id.with_check_value(algorithm, material.secret()),
+    })
+}

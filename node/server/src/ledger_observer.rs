@@ -1,0 +1,88 @@
+//! Updates the node when a transaction is applied, before any waiting request continues.
+
+use crate::node::NodeExit;
+use crate::unsealer::Unsealer;
+use claviger_core::record::{RecordKey, Table};
+use claviger_env::watch;
+use claviger_ledger::{AppliedPosition, FatalError, LedgerEventObserver};
+use std::sync::{Arc, OnceLock, Weak};
+
+/// Observes the ledger for an unsealer that is created later.
+pub(crate) struct LedgerObserver {
+    unsealer: OnceLock<Weak<Unsealer>>,
+    end: watch::Sender<Option<NodeExit>>,
+}
+
+impl LedgerObserver {
+    /// Also returns the receiver for the reason why the node ends.
+    pub(crate) fn new() -> (Arc<Self>, watch::Receiver<Option<NodeExit>>) {
+        let (end, ended) = watch::channel(None);
+        (Arc::new(LedgerObserver { unsealer: OnceLock::new(), end }), ended)
+    }
+
+    /// Sets the unsealer. Earlier transactions need no update, because the node is sealed and has no cached keys.
+    pub(crate) fn set_unsealer(&self, unsealer: &Arc<Unsealer>) {
+        let bound = self.unsealer.set(Arc::downgrade(unsealer));
+        assert!(bound.is_ok(), "a watcher serves one node");
+    }
+
+    fn unsealer(&self) -> Option<Arc<Unsealer>> {
+        self.unsealer.get().and_then(Weak::upgrade)
+    }
+}
+
+impl LedgerEventObserver for LedgerObserver {
+    fn on_records_changed(&self, changed: &[RecordKey], _: &AppliedPosition) {
+        let Some(unsealer) = self.unsealer() else { return };
+        if let Ok(opened) = unsealer.service.seal.unsealed_keys() {
+            // A new keyring comes with a new cache.
+            match changed.contains(&RecordKey::singleton(Table::Keyring)) {
+                true => opened.key_cache.clear(),
+                false => opened.key_cache.evict_changed(changed),
+            }
+        }
+        if changed.iter().any(|key| key.table == Table::ClusterConfig) {
+            unsealer.follow_seal_epoch();
+            unsealer.follow_keyring();
+        }
+    }
+
+    fn on_snapshot_installed(&self, _: &AppliedPosition) {
+        let Some(unsealer) = self.unsealer() else { return };
+        if let Ok(opened) = unsealer.service.seal.unsealed_keys() {
+            opened.key_cache.clear();
+        }
+        unsealer.service.authorizer.clear_cache();
+        unsealer.follow_seal_epoch();
+        unsealer.follow_keyring();
+    }
+
+    fn on_fatal_error(&self, error: &FatalError) {
+        self.end.replace(Some(error.into()));
+    }
+}
+
+impl Unsealer {
+    /// Switches to the newest keyring. If the root key has changed, gives it to peers that were away. A node without that root key seals
+    /// itself, because it could not sign transactions or open new records.
+    fn follow_keyring(self: &Arc<Self>) {
+        match self.service.seal.switch_to_newest_keyring(&self.service.ledger.view()) {
+            Ok(false) => {}
+            Ok(true) => crate::node::spawn_detached(self.clone().send_root_to_nodes_that_missed_it()),
+            Err(why) => {
+                tracing::warn!(%why, "the cluster has a new root key, which this node did not receive: it seals \
+                                      itself");
+                crate::node::spawn_detached(self.seal_for_missing_root());
+            }
+        }
+    }
+
+    /// Seals the node if a seal-all has begun a new seal epoch.
+    fn follow_seal_epoch(&self) {
+        let epoch = self.service.ledger.view().newest_config().map_or(0, |link| link.config.seal_epoch);
+        if self.service.seal.is_from_epoch_before(epoch) {
+            tracing::warn!(epoch, "the region was sealed: this node seals itself");
+            crate::node::spawn_detached(self.seal_on_request());
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! After a new barrier term begins, re-encrypts all records under it, a few at a time, and then deletes the keys of older terms. Also
+//! begins a new term when the present one is old enough. The leader does this, or another open node while the leader is sealed.
+
+use super::Unsealer;
+use claviger_core::decide::{self, ResealStep};
+use claviger_core::error::{Error, UnavailableReason};
+use claviger_core::name::NodeId;
+use claviger_core::record::{RecordKey, RecordView, Table};
+use claviger_core::txn::Txn;
+use claviger_core::{buggify, mutation};
+use claviger_env::{entropy, runtime};
+use futures_util::future::join_all;
+use std::sync::Weak;
+use std::time::Duration;
+
+/// Pause between two checks for records of older terms. It must be longer than any read from one view: old terms are deleted only by the
+/// check after the last re-encryption.
+const TERM_CHECK_EVERY: Duration = Duration::from_secs(60);
+/// Pause between two transactions of one pass, to leave most of the log's capacity to requests.
+const STEP_PAUSE: Duration = Duration::from_millis(500);
+
+/// A pass over all records.
+struct ReencryptionPass {
+    /// Number of the newest cluster config when the pass began.
+    config_number: u64,
+    after: Option<RecordKey>,
+    /// True if no record of an older term was found so far.
+    clean: bool,
+}
+
+/// Periodically re-encrypts records of older barrier terms, or begins a new term when one is due. Ends when the node is
+/// dropped.
+pub(crate) async fn maintain_barrier_terms_loop(unsealer: Weak<Unsealer>) {
+    let mut pass = None;
+    let often = buggify!("a node looks at its barrier terms all the time");
+    let check_every = if often { STEP_PAUSE } else { TERM_CHECK_EVERY };
+    loop {
+        runtime::sleep(if pass.is_some() { STEP_PAUSE } else { check_every }).await;
+        let Some(unsealer) = unsealer.upgrade() else { return };
+        pass = match unsealer.is_responsible_for_barrier_terms().await {
+            true => unsealer.run_reencryption_step(pass).await.unwrap_or_else(|why| {
+                match why {
+                    Error::Internal(_) => tracing::error!(
+                        %why,
+                        "records could not be encrypted under the newest barrier term"
+                    ),
+                    _ => tracing::debug!(%why, "records wait to follow the newest barrier term"),
+                }
+                None
+            }),
+            false => None,
+        };
+    }
+}
+
+/// The next step of a pass.
+struct ReencryptionStep {
+    txn: Option<Txn>,
+    /// True if the pass ends with it: all records are of the newest term.
+    last: bool,
+    pass: Option<ReencryptionPass>,
+}
+
+impl Unsealer {
+    /// True on the leader, or on the first open node while the leader is sealed.
+    async fn is_responsible_for_barrier_terms(&self) -> bool {
+        let mut others: Vec<NodeId> = self.other_members().iter().map(|member| member.node).collect();
+        let leader = self.service.ledger.status().leader;
+        others.retain(|node| Some(*node) == leader || *node < self.service.config.node);
+        if !self.service.seal.is_open() || leader == Some(self.service.config.node) {
+            return self.service.seal.is_open();
+        }
+        !join_all(others.iter().map(|node| self.is_peer_open(*node))).await.contains(&true)
+    }
+
+    /// Makes one step of a pass. Returns none if there is nothing to do, or the pass has ended.
+    async fn run_reencryption_step(&self, pass: Option<ReencryptionPass>) -> Result<Option<ReencryptionPass>, Error> {
+        let Some(ReencryptionStep { txn, last, pass }) = self.plan_reencryption_step(pass)? else { return Ok(None) };
+        if let Some(txn) = txn
+            && self.service.try_commit_internal(txn).await?
+            && last
+        {
+            tracing::info!(
+                "every record is encrypted under the newest barrier term; the keys of older terms were deleted"
+            );
+        }
+        Ok(pass)
+    }
+
+    fn plan_reencryption_step(&self, pass: Option<ReencryptionPass>) -> Result<Option<ReencryptionStep>, Error> {
+        let (view, opened) = (self.service.ledger.view(), self.service.seal.unsealed_keys()?);
+        let config_number = view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config.number;
+        let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
+        let drbg = &mut entropy::new_drbg(&*self.service.env.entropy);
+        // The ledger may have a newer keyring than this node has opened, with a term that this node does not know.
+        if txn_ctx.keyring_version != view.version(&RecordKey::singleton(Table::Keyring)) {
+            return Ok(None);
+        }
+        if opened.keyring.term_count() == 1 {
+            let txn = decide::rotate_barrier_if_due(&txn_ctx, &opened.root, drbg)?;
+            return Ok(txn.map(|txn| ReencryptionStep { txn: Some(txn), last: false, pass: None }));
+        }
+        let pass = pass.filter(|pass| pass.config_number == config_number).unwrap_or(ReencryptionPass {
+            config_number,
+            after: None,
+            clean: true,
+        });
+        let ResealStep { txn, next } = decide::reseal_next_records(&txn_ctx, pass.after.as_ref(), drbg)?;
+        let clean = pass.clean && txn.is_none();
+        if (next.is_none() && clean) || mutation!(TermForgottenEarly) {
+            let txn = decide::delete_older_terms(&txn_ctx, &opened.root, config_number, drbg)?;
+            return Ok(Some(ReencryptionStep { txn, last: true, pass: None }));
+        }
+        let pass = next.map(|next| ReencryptionPass { config_number, after: Some(next), clean });
+        Ok(Some(ReencryptionStep { txn, last: false, pass }))
+    }
+}

@@ -1,0 +1,135 @@
+//! Merges ceremonies that custodians began at nodes that could not reach each other: all shares go to the ceremony that began first.
+//! Otherwise each ceremony would wait forever for shares that the other one holds.
+
+use super::Unsealer;
+use super::ceremony::ShareOffer;
+use super::handover::{HELLO_WAIT, ShareAge};
+use crate::unsealer::RunningCeremony;
+use claviger_core::custody::ceremony::{CeremonyKey, CeremonyProgress, PossessionProof, ShareRefusalReason};
+use claviger_core::custody::key_transport;
+use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::name::CeremonyId;
+use claviger_core::time::UnixMs;
+use claviger_env::{entropy, runtime};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// How often the host of a ceremony that waits for shares looks for another one.
+const MERGE_CHECK_EVERY: Duration = Duration::from_secs(2);
+
+/// Periodically drops an ended ceremony, and merges a waiting one into a better one on another node. Ends when the node
+/// is dropped.
+pub(crate) async fn merge_ceremonies_loop(unsealer: Weak<Unsealer>) {
+    loop {
+        runtime::sleep(MERGE_CHECK_EVERY).await;
+        let Some(unsealer) = unsealer.upgrade() else { return };
+        unsealer.drop_ended_ceremony();
+        unsealer.recheck_stuck_ceremony().await;
+        let own = unsealer.ceremony.lock().as_ref().map(|open| (open.progress(), open.stuck));
+        if let Some(own) = own.filter(|(own, _)| is_partly_filled(own))
+            && let Err(why) = unsealer.forward_shares_to_preferred_ceremony(&own).await
+        {
+            tracing::debug!(%why, "the shares that came stay here, and are passed on later");
+        }
+    }
+}
+
+fn is_partly_filled(progress: &CeremonyProgress) -> bool {
+    !progress.complete && !progress.accepted.is_empty()
+}
+
+/// Orders ceremonies by preference: first those with shares that must stay there, then by time of begin. All hosts compute the same order,
+/// so two hosts never pass shares to each other.
+fn merge_priority(progress: &CeremonyProgress) -> (bool, UnixMs, CeremonyId) {
+    (!progress.accepted.iter().any(|one| one.no_forwarding), progress.opened, progress.id)
+}
+
+impl Unsealer {
+    /// Wipes the shares of a ceremony that has expired or was ended by a newer cluster config.
+    fn drop_ended_ceremony(&self) {
+        let (now, view) = (self.service.env.clock.now(), self.service.ledger.view());
+        let Some(head) = view.newest_config().map(|link| &link.config) else { return };
+        self.ceremony.lock().take_if(|open| open.is_expired(now) || !open.is_valid_for_config(head));
+    }
+
+    /// Wipes the shares that wait here once custodians have opened the cluster elsewhere, with shares offered later (`share_age`).
+    /// Otherwise shares that were used once would count again after the next seal.
+    pub(super) fn drop_superseded_ceremony(&self, share_age: ShareAge) {
+        let (now, date) = (self.service.env.clock.boottime(), self.service.env.clock.now());
+        self.ceremony.lock().take_if(|open| !open.is_over(date) && open.has_shares_from_before(share_age, now));
+    }
+
+    /// Checks again whether this node can open, if it could not when the last share came.
+    async fn recheck_stuck_ceremony(&self) {
+        if self.ceremony.lock().as_ref().is_some_and(|open| open.stuck) {
+            // The custodian that offered the share was told the reason.
+            let _ = self.check_can_accept_shares(&self.service.ledger.view()).await;
+        }
+    }
+
+    /// Passes the shares of this node's ceremony to the one that began first, and then ends this node's. If this node is `stuck` and cannot
+    /// open, any other ceremony is better.
+    async fn forward_shares_to_preferred_ceremony(
+        self: &Arc<Self>,
+        (own, stuck): &(CeremonyProgress, bool),
+    ) -> Result<(), Error> {
+        let others =
+            |ceremony: &RunningCeremony| is_partly_filled(&ceremony.progress) && ceremony.progress.id != own.id;
+        let running = self.collect_ceremonies().await.into_iter().filter(others);
+        let Some(RunningCeremony { progress: first, signed_key, .. }) =
+            running.min_by_key(|ceremony| merge_priority(&ceremony.progress))
+        else {
+            return Ok(());
+        };
+        if !stuck && merge_priority(&first) >= merge_priority(own) {
+            return Ok(());
+        }
+        let started = self.service.env.clock.boottime();
+        let offers = self.reseal_shares_for(&own.id, &signed_key.key);
+        let (mut spare, mut passed) = (offers.len(), 0);
+        let known = |offer: &ShareOffer| first.accepted.iter().any(|there| there.index == offer.index);
+        for offer in offers.into_iter().filter(|offer| !known(offer)) {
+            let waited = self.service.env.clock.boottime().saturating_sub(started);
+            let passed_on = offer.passed_on.map(|age| age + waited + HELLO_WAIT);
+            match self.relay_offer(first.host, ShareOffer { passed_on, ..offer }).await {
+                Ok(_) => passed += 1,
+                Err(Error::InvalidRequest(InvalidRequest::Share(why)))
+                    if matches!(why.reason, ShareRefusalReason::Duplicate | ShareRefusalReason::Complete) => {}
+                // A refused share stays here, and does not stop the others.
+                Err(Error::InvalidRequest(InvalidRequest::Share(_))) => spare -= 1,
+                Err(why) => return Err(why),
+            }
+        }
+        if passed > 0 {
+            tracing::info!(ceremony = %first.id, node = first.host.0, passed, "shares were passed on to another ceremony");
+        }
+        let mut hosted = self.ceremony.lock();
+        // A share that arrived meanwhile is passed on next time.
+        if hosted.as_ref().is_some_and(|open| open.has_id(&own.id) && open.progress().accepted.len() == spare) {
+            *hosted = None;
+        }
+        Ok(())
+    }
+
+    /// The shares of this node's ceremony that may leave it for the other one, encrypted to its key, with new proofs.
+    fn reseal_shares_for(&self, id: &CeremonyId, key: &CeremonyKey) -> Vec<ShareOffer> {
+        let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
+        let hosted = self.ceremony.lock();
+        let Some(open) = hosted.as_ref().filter(|open| open.has_id(id)) else { return Vec::new() };
+        let (own, age) = (&open.signed_key().key, open.first_share_age(self.service.env.clock.boottime()));
+        let kept = open.shares().filter(|(.., presence)| presence.can_forward(own, key));
+        let offers = kept.map(|(accepted, share, presence)| {
+            let (index, bearer) = (accepted.index, accepted.bearer.clone());
+            let proofs = PossessionProof {
+                proof: share.prove(&key.challenge(index, &bearer)),
+                presence: presence.forwarded_from(own),
+            };
+            let sealed_share = key_transport::seal_share(key, &bearer, share, &mut drbg)?;
+            Some(ShareOffer { ceremony: key.id(), index, sealed_share, proofs, bearer, passed_on: Some(age) })
+        });
+        offers.collect::<Option<_>>().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests;

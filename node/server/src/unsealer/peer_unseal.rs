@@ -1,0 +1,300 @@
+//! Open nodes open a restarted peer without custodians, if the configuration allows it.
+//!
+//! An attacker who has a node's identity key, which is stored in a file, and can answer at that node's address, receives the root key as
+//! the node would. Therefore the setting is called `clone-risk`. To limit this, two open peers must agree, each opens a node at most once
+//! in ten minutes, and a node that an operator sealed does not ask.
+//!
+//! The setting is local to each node and not a replicated policy: root on an open host can read the root key whatever a policy says.
+
+use super::Unsealer;
+use super::auto_unseal::BLOCKED_BY_MANUAL_SEAL;
+use super::handover::{HELLO_WAIT, ShareAge, TransferReason};
+use crate::peers::ANSWER_WAIT;
+use crate::service::ReadOptions;
+use claviger_core::decide;
+use claviger_core::member_list::{Member, MemberRole};
+use claviger_core::name::NodeId;
+use claviger_core::record::{RecordKey, RecordView, Table};
+use claviger_proto::peer::v1 as peer;
+use claviger_proto::peer::v1::{root_request, root_response};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A peer opens the same node at most once in this time.
+const REOPEN_INTERVAL_MIN: Duration = Duration::from_secs(600);
+/// After a node has agreed to an opening, it accepts the report of it for this long.
+const AGREEMENT_VALID_FOR: Duration = Duration::from_secs(60);
+const OPENED_RECENTLY: &str = "other nodes have opened it less than ten minutes ago";
+const NOT_RESTARTED_SINCE: &str = "other nodes have opened it, and it has not been started again since";
+/// Most characters of a peer's answer that are repeated in this node's status.
+const PEER_MESSAGE_CHARS_MAX: usize = 200;
+
+/// Requests between this node and its peers to open each other.
+#[derive(Default)]
+pub struct PeerUnsealState {
+    /// The peer that this node asks, and this node's seal count before that.
+    pending_request: Mutex<Option<(NodeId, u64)>>,
+    /// The last time that peers opened each node.
+    opened: Mutex<BTreeMap<NodeId, PeerOpening>>,
+    /// When this node agreed that the first node opens the second.
+    agreed: Mutex<BTreeMap<(NodeId, NodeId), Duration>>,
+}
+
+/// An opening of a node by its peers.
+struct PeerOpening {
+    /// By this node's monotonic clock.
+    at: Duration,
+    /// The node's number of starts and the root key's number at that time; none if the node may not have received the key.
+    got: Option<(u64, u32)>,
+}
+
+impl PeerUnsealState {
+    /// This node's seal count from before it asked that peer; none if it is not asking it.
+    pub fn seal_count_before_request_to(&self, peer: NodeId) -> Option<u64> {
+        self.pending_request.lock().filter(|(asked, _)| *asked == peer).map(|(_, seal_history)| seal_history)
+    }
+
+    /// Notes that a node is given the root key. Called before the key is sent, because an attacker in its place might not answer
+    /// afterwards. So a node that the key does not reach waits ten minutes, or for custodians.
+    pub fn record_root_sent(&self, node: NodeId, now: Duration) {
+        self.opened.lock().insert(node, PeerOpening { at: now, got: None });
+    }
+
+    /// Notes that the node has received this root key, after this number of starts.
+    fn record_root_received(&self, node: NodeId, starts: u64, root: u32) {
+        if let Some(opening) = self.opened.lock().get_mut(&node) {
+            opening.got = Some((starts, root));
+        }
+    }
+
+    /// Refuses a node that was opened within the last ten minutes, or that has not restarted since. The latter is allowed if the root key
+    /// was replaced, because a node that missed that has sealed itself.
+    fn check_reopen_limit(&self, node: NodeId, now: Duration, (starts, root): (u64, u32)) -> Result<(), &'static str> {
+        match self.opened.lock().get(&node) {
+            Some(last) if now.saturating_sub(last.at) < REOPEN_INTERVAL_MIN => Err(OPENED_RECENTLY),
+            Some(last) if last.got.is_some_and(|got| got.0 >= starts && got.1 == root) => Err(NOT_RESTARTED_SINCE),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+impl Unsealer {
+    /// Asks the peers one after the other to open this node, unless an operator has sealed it.
+    pub(super) async fn request_unseal_from_peers(&self) {
+        // Read first: a seal increments this count before it wipes the keys.
+        let seal_history = self.seal_history.lock().count();
+        if !self.can_request_peer_unseal().await {
+            return;
+        }
+        let mut last_error = None;
+        for member in &self.other_members() {
+            let peer = member.node;
+            *self.reopening.pending_request.lock() = Some((peer, seal_history));
+            let result = self.send_root_request(member, root_request::Step::Reopen(peer::Reopen {}), ANSWER_WAIT).await;
+            *self.reopening.pending_request.lock() = None;
+            if self.service.seal.is_open() {
+                return tracing::warn!(peer = peer.0, "other nodes have opened this node, without custodians");
+            }
+            if let Err(why) = result {
+                tracing::debug!(peer = peer.0, why, "a peer does not open this node");
+                last_error = Some(why);
+            }
+        }
+        // On a node with an HSM, the message about the HSM is kept.
+        if let Some(why) = last_error.filter(|_| self.service.config.hsm.is_none()) {
+            let why: String = why.chars().filter(|c| !c.is_control()).take(PEER_MESSAGE_CHARS_MAX).collect();
+            self.auto_unseal.set_blocked_reason(format!("other nodes do not open it: {why}"));
+        }
+    }
+
+    /// True if the cluster can be opened and nothing on this node prevents it.
+    async fn can_request_peer_unseal(&self) -> bool {
+        if self.auto_unseal.requires_custodians() {
+            self.auto_unseal.set_blocked_reason(BLOCKED_BY_MANUAL_SEAL.into());
+            return false;
+        }
+        let nothing =
+            self.service.ledger.view().newest_config().is_none() || self.service.ledger.pending_mandate().is_some();
+        let wanted = !nothing && !*self.service.stopping.borrow();
+        wanted
+            && self.service.await_read_view(ReadOptions::default()).await.is_ok()
+            && self.check_ready_to_open().await.is_ok()
+    }
+
+    /// Opens a peer that asks for it, if another open node agrees, and informs the others.
+    pub(super) async fn handle_reopen_request(&self, node: NodeId) -> Result<bool, String> {
+        self.check_may_reopen_peer(node).await?;
+        let (members, others): (Vec<Member>, _) =
+            self.other_members().into_iter().partition(|member| member.node == node);
+        let member = members.first().ok_or("it does not belong to the cluster")?;
+        let each = |step: root_request::Step| {
+            join_all(others.iter().map(move |other| self.send_root_request(other, step.clone(), HELLO_WAIT)))
+        };
+        let agreed = each(root_request::Step::Agree(peer::Agree { node: node.0 })).await;
+        if !agreed.iter().any(|said| matches!(said, Ok(root_response::Step::Opened(said)) if said.open)) {
+            return Err("no other open node agrees".into());
+        }
+        let open = self.send_root(member, ShareAge::NEVER, TransferReason::PeerRequest).await;
+        if open == Ok(true) {
+            self.record_peer_received_root(node);
+        }
+        if self.check_peer_reopen_limit(node).is_err() {
+            each(root_request::Step::Reopened(peer::Reopened { node: node.0, open: open == Ok(true) })).await;
+        }
+        open
+    }
+
+    /// Agrees that the peer `from` opens `node`.
+    pub(super) async fn agree_to_reopen(&self, from: NodeId, node: NodeId) -> Result<(), String> {
+        self.check_may_reopen_peer(node).await?;
+        self.reopening.agreed.lock().insert((from, node), self.service.env.clock.boottime());
+        Ok(())
+    }
+
+    /// Notes that a peer has opened a node, if this node has agreed to that just before. A lying member can so prevent a node from being
+    /// opened by its peers for ten minutes at a time, but not by custodians. Asking the opened node instead would let an attacker in its
+    /// place hide the opening.
+    pub(super) fn handle_reopen_report(&self, from: NodeId, node: NodeId, open: bool) -> bool {
+        let (agreed, now) = (self.reopening.agreed.lock().remove(&(from, node)), self.service.env.clock.boottime());
+        let lately = agreed.is_some_and(|at| now.saturating_sub(at) < AGREEMENT_VALID_FOR);
+        if lately {
+            self.reopening.record_root_sent(node, now);
+        }
+        if lately && open {
+            self.record_peer_received_root(node);
+        }
+        lately
+    }
+
+    fn record_peer_received_root(&self, node: NodeId) {
+        let (starts, root) = self.start_count_and_root_number(node);
+        self.reopening.record_root_received(node, starts, root);
+    }
+
+    fn start_count_and_root_number(&self, node: NodeId) -> (u64, u32) {
+        (
+            self.service.ledger.known_start_count(node),
+            self.service.ledger.view().newest_config().map_or(0, |signed_config| signed_config.config.root),
+        )
+    }
+
+    fn check_peer_reopen_limit(&self, node: NodeId) -> Result<(), &'static str> {
+        self.reopening.check_reopen_limit(
+            node,
+            self.service.env.clock.boottime(),
+            self.start_count_and_root_number(node),
+        )
+    }
+
+    /// Checks everything that this node knows before it opens `node`, or agrees to that.
+    async fn check_may_reopen_peer(&self, node: NodeId) -> Result<(), String> {
+        if !self.service.config.by_peers {
+            return Err("only custodians open nodes in this cluster".into());
+        }
+        if !self.service.seal.is_open() {
+            return Err("this node is sealed itself".into());
+        }
+        let view = self.service.ledger.view();
+        let member = view.member_list().and_then(|member_list| member_list.member(node).cloned());
+        // A node that was open before has an audit head in the ledger. A node that has just joined waits for custodians.
+        let was_open = view.record(&RecordKey::from_number(Table::AuditHead, node.0)).is_some();
+        if !was_open || member.is_none_or(|member| member.role == MemberRole::Retired) {
+            return Err("it has never been open, or has left".into());
+        }
+        if decide::requires_custodians_and_hsm(&decide::read_slots(&view).map_err(|e| e.to_string())?) {
+            return Err("only custodians and an HSM together open this cluster".into());
+        }
+        self.check_peer_reopen_limit(node)?;
+        if self.service.is_open_at_any_address(node).await {
+            return Err("it is open already: another process may use a copy of its key".into());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_cluster::{TEST_TIMEOUT, TestCluster, identity_key, run_with_paused_clock, unseal_with_shares};
+    use claviger_env::network::{Frame, FrameKind, PeerCertificate};
+    use claviger_env::runtime;
+    use prost::Message;
+
+    async fn wait_until_open(cluster: &TestCluster, n: u64) -> bool {
+        let mut open = cluster.node(n).service().seal.subscribe();
+        runtime::timeout(TEST_TIMEOUT, open.wait_for(|open| open.then_some(()))).await.is_ok()
+    }
+
+    async fn open_cluster(by_peers: bool) -> TestCluster {
+        let cluster = TestCluster::initialized_with_peer_unseal(by_peers).await;
+        unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
+        cluster.wait_for_audit_heads().await;
+        cluster
+    }
+
+    async fn restart_node(cluster: &TestCluster, n: u64) {
+        cluster.kill(n);
+        cluster.start_node(n).await;
+    }
+
+    #[test]
+    fn two_open_peers_reopen_restarted_node_at_most_once_in_ten_minutes() {
+        run_with_paused_clock(async {
+            let cluster = open_cluster(true).await;
+            restart_node(&cluster, 3).await;
+            assert!(wait_until_open(&cluster, 3).await);
+            restart_node(&cluster, 3).await;
+            assert!(!wait_until_open(&cluster, 3).await);
+            assert!(cluster.seal_status(3).await.sealed_reason.contains("less than ten minutes ago"), "it says why");
+            runtime::sleep(REOPEN_INTERVAL_MIN).await;
+            assert!(wait_until_open(&cluster, 3).await);
+        });
+    }
+
+    #[test]
+    fn peer_unseal_needs_two_open_peers_and_the_setting() {
+        run_with_paused_clock(async {
+            let cluster = open_cluster(true).await;
+            restart_node(&cluster, 2).await;
+            cluster.seal_node_manually(3).await;
+            assert!(!wait_until_open(&cluster, 2).await);
+            let cluster = open_cluster(false).await;
+            restart_node(&cluster, 2).await;
+            assert!(!wait_until_open(&cluster, 2).await);
+        });
+    }
+
+    #[test]
+    fn peers_do_not_open_manually_sealed_node() {
+        run_with_paused_clock(async {
+            let cluster = open_cluster(true).await;
+            cluster.seal_node_manually(3).await;
+            assert!(!wait_until_open(&cluster, 3).await);
+            restart_node(&cluster, 3).await;
+            assert!(!wait_until_open(&cluster, 3).await);
+        });
+    }
+
+    /// The answer of node 1 to an attacker with the certificate and the key of node 3.
+    async fn request_reopen_as_node_3(cluster: &TestCluster) -> String {
+        let from = PeerCertificate { key: identity_key(3).public_key(), claimed_id: NodeId(3) };
+        let req = peer::RootRequest { step: Some(root_request::Step::Reopen(peer::Reopen {})) };
+        let frame = Frame { kind: FrameKind::Root, body: req.encode_to_vec().into() };
+        cluster.node(1).peer_listener().handle(from, frame).await.unwrap_err()
+    }
+
+    #[test]
+    fn copied_identity_key_gets_no_root_while_node_is_open_or_not_restarted() {
+        run_with_paused_clock(async {
+            let cluster = open_cluster(true).await;
+            assert!(request_reopen_as_node_3(&cluster).await.contains("may use a copy of its key"));
+            restart_node(&cluster, 3).await;
+            assert!(wait_until_open(&cluster, 3).await);
+            runtime::sleep(REOPEN_INTERVAL_MIN).await;
+            cluster.seal_node_manually(3).await;
+            assert!(request_reopen_as_node_3(&cluster).await.contains("not been started again since"));
+        });
+    }
+}

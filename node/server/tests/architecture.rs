@@ -1,0 +1,128 @@
+//! Architecture rules that Cargo cannot check: searches the sources of the node and the client.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Every Rust source below `folder`: its path from the top of the workspace, and its text.
+fn read_rust_sources(folder: &str) -> Vec<(String, String)> {
+    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap();
+    let mut found = Vec::new();
+    collect_rust_files(&top.join(folder), &mut found);
+    let named = |path: &PathBuf| path.strip_prefix(&top).unwrap().to_string_lossy().into_owned();
+    found.iter().map(|path| (named(path), fs::read_to_string(path).unwrap())).collect()
+}
+
+fn collect_rust_files(folder: &Path, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            collect_rust_files(&path, found);
+        } else if path.extension().is_some_and(|e| e == "rs") {
+            found.push(path);
+        }
+    }
+}
+
+/// The `path:line` of each line of code that contains `pattern`, except in files whose path begins with an entry of
+/// `allowed`.
+fn find_forbidden_uses(folders: &[&str], pattern: &str, allowed: &[&str]) -> Vec<String> {
+    let files = folders.iter().flat_map(|folder| read_rust_sources(folder));
+    let foreign = files.filter(|(path, _)| !allowed.iter().any(|place| path.starts_with(place)));
+    foreign
+        .flat_map(|(path, text)| {
+            let code = text.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"));
+            let hits: Vec<_> = code.filter(|(_, line)| line.contains(pattern)).map(|(i, _)| i + 1).collect();
+            hits.into_iter().map(move |line| format!("{path}:{line}"))
+        })
+        .collect()
+}
+
+#[test]
+fn only_listed_files_expose_secrets() {
+    let allowed = [
+        "node/core/",
+        "node/server/src/key_cache/",
+        "node/server/src/seal.rs",
+        "node/server/src/unsealer/",
+        // A decrypted plaintext is sent to its caller.
+        "node/server/src/api/convert/crypto.rs",
+        // Data keys and message keys, which their callers asked for.
+        "node/server/src/api/convert/data_keys.rs",
+        // A shared secret is sent to its caller.
+        "node/server/src/api/convert/signatures.rs",
+        // Exported objects and plaintexts, in each protocol.
+        "node/server/src/api/convert/objects.rs",
+        "node/kmip/src/crypto.rs",
+        "node/kmip/src/managed_object.rs",
+        "node/transit/src/crypto.rs",
+        "node/google/src/crypto.rs",
+        // The static key is taken from the configuration to the key slot.
+        "node/server/src/node.rs",
+        // What an HSM encrypts and decrypts, and its PIN.
+        "node/pkcs11/",
+        "node/env/src/contract.rs",
+        "node/env/src/fakes.rs",
+        // Key files: read, written by a development node, and compared in tests.
+        "node/daemon/src/tls/",
+        // The PIN of an HSM, compared with one that was refused.
+        "node/daemon/src/pin.rs",
+        "node/daemon/src/dev.rs",
+        "node/server/tests/architecture.rs",
+    ];
+    assert_eq!(find_forbidden_uses(&["node"], ".expose", &allowed), Vec::<String>::new());
+}
+
+#[test]
+fn the_code_of_keys_does_not_import_custody() {
+    let of_keys = ["/key.rs", "/key/", "/keys", "/material", "/ciphertext", "/key_cache/"];
+    let mut found = find_forbidden_uses(&["node"], "custody::", &[]);
+    found.retain(|place| of_keys.iter().any(|part| place.contains(part)));
+    assert_eq!(found, Vec::<String>::new());
+}
+
+#[test]
+fn only_listed_files_use_tonic() {
+    let allowed = [
+        "node/server/src/api/",
+        "node/server/src/node.rs",
+        "node/daemon/",
+        "node/google/",
+        "node/server/tests/architecture.rs",
+    ];
+    assert_eq!(find_forbidden_uses(&["node"], "tonic::", &allowed), Vec::<String>::new());
+}
+
+#[test]
+fn only_the_ledger_names_openraft() {
+    // The log filter names it too, as a source of log lines.
+    assert_eq!(
+        find_forbidden_uses(
+            &["node", "client"],
+            "openraft",
+            &["node/ledger/", "node/daemon/src/logs.rs", "node/server/tests/architecture.rs"]
+        ),
+        Vec::<String>::new()
+    );
+}
+
+#[test]
+fn rpc_handlers_have_no_branches_or_loops() {
+    for pattern in [" if ", " match ", " for ", " while ", "loop {"] {
+        for module in ["audit", "cluster", "crypto", "keys", "objects", "roles", "seal", "security_keys"] {
+            let path = format!("node/server/src/api/{module}.rs");
+            let hits: Vec<_> = find_forbidden_uses(&["node/server/src/api"], pattern, &[])
+                .into_iter()
+                .filter(|h| h.starts_with(&path))
+                .collect();
+            // `impl X for GrpcApi` is not a loop.
+            let hits: Vec<_> = hits.into_iter().filter(|h| !is_impl_line(h)).collect();
+            assert_eq!(hits, Vec::<String>::new(), "{pattern:?}");
+        }
+    }
+}
+
+fn is_impl_line(hit: &str) -> bool {
+    let (path, line) = hit.rsplit_once(':').unwrap();
+    let text = read_rust_sources("node/server/src/api").into_iter().find(|(p, _)| p == path).unwrap().1;
+    text.lines().nth(line.parse::<usize>().unwrap() - 1).unwrap().starts_with("impl ")
+}

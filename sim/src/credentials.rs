@@ -1,0 +1,108 @@
+//! Credentials of all actors: keys, certificates, and the custodians' age identities. They are derived from the seed,
+//! so the same seed gives the same bytes.
+
+use crate::prng::derive_seed;
+use age::x25519;
+use bech32::{ToBase32, Variant};
+use claviger_core::crypto::{SigningKey, key_encoding, sign};
+use claviger_core::custody::consent::Consent;
+use claviger_core::custody::share::Share;
+use claviger_core::drbg::Fresh;
+use claviger_core::member_list::CustodianKeys;
+use claviger_core::name::{Digest, Identity, NodeId};
+use claviger_core::secret::Secret;
+use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, SanType};
+use std::sync::Arc;
+
+/// The trust domain.
+const DOMAIN: &str = "sim";
+
+/// A caller with a certificate.
+#[derive(Clone)]
+pub struct SimPrincipal {
+    /// The identity in the certificate.
+    pub identity: Identity,
+    /// The certificate, in DER.
+    pub der: Arc<[u8]>,
+}
+
+impl SimPrincipal {
+    /// `kind` is the identity's kind: `operator`, `custodian` or `service`.
+    pub fn new(seed: u64, kind: &str, name: &str) -> SimPrincipal {
+        let uri = format!("spiffe://{DOMAIN}/claviger/{kind}/{name}");
+        let der = self_signed_certificate(&derive_seed(seed, &uri), &uri);
+        SimPrincipal { identity: uri.parse().expect("a good identity"), der }
+    }
+}
+
+/// A node's peer key and certificate.
+pub fn node_credentials(seed: u64, node: NodeId) -> (SigningKey, Arc<[u8]>) {
+    let uri = format!("spiffe://{DOMAIN}/claviger/node/{node}");
+    let key = derive_seed(seed, &uri);
+    (signing_key(key), self_signed_certificate(&key, &uri))
+}
+
+/// A certificate that names `node`, for a key that the cluster does not know.
+pub fn impostor_certificate(seed: u64, node: NodeId) -> Arc<[u8]> {
+    self_signed_certificate(&derive_seed(seed, "false node"), &format!("spiffe://{DOMAIN}/claviger/node/{node}"))
+}
+
+/// The signing key for a 32-byte seed.
+pub fn signing_key(seed: [u8; 32]) -> SigningKey {
+    SigningKey::from_seed(Secret::from_fresh(Fresh::from_entropy(seed)))
+}
+
+/// A custodian's certificate and keys.
+pub struct CustodianCredentials {
+    /// The certificate.
+    pub principal: SimPrincipal,
+    /// The public keys that the cluster is initialized with.
+    pub keys: CustodianKeys,
+    /// The identity that decrypts the custodian's share file.
+    pub age: x25519::Identity,
+    /// The key that signs approvals and consents.
+    pub signing: SigningKey,
+}
+
+impl CustodianCredentials {
+    /// Signs a consent to `digest` with a share.
+    pub fn sign_consent(&self, digest: &Digest, share: &Share) -> Consent {
+        Consent::sign(digest, share, &self.principal.identity, |message| sign(&self.signing, message))
+    }
+}
+
+/// The credentials of custodian `number`.
+pub fn custodian_credentials(seed: u64, number: u8) -> CustodianCredentials {
+    let principal = SimPrincipal::new(seed, "custodian", &format!("holder{number}"));
+    let secret = derive_seed(seed, &format!("age {number}"));
+    let text = bech32::encode("age-secret-key-", secret.to_base32(), Variant::Bech32).expect("a good prefix");
+    let age: x25519::Identity = text.to_uppercase().parse().expect("the text form of an age identity");
+    let signing = signing_key(derive_seed(seed, &format!("custodian {number}")));
+    let keys = CustodianKeys::with_signed_duties(principal.identity.clone(), age.to_public().to_string(), &signing);
+    CustodianCredentials { principal, keys, age, signing }
+}
+
+fn self_signed_certificate(key: &[u8; 32], uri: &str) -> Arc<[u8]> {
+    let der = key_encoding::ed25519_pkcs8(key).expose_owned();
+    let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der.as_slice().into(), &PKCS_ED25519).expect("an Ed25519 key");
+    let mut params = CertificateParams::new(Vec::new()).expect("an empty list of names is valid");
+    params.subject_alt_names = vec![SanType::URI(uri.try_into().expect("an ASCII URI"))];
+    let signed = params.self_signed(&pair).expect("a key that signs");
+    Arc::from(signed.der().as_ref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_deterministic_and_parse() {
+        let principal = SimPrincipal::new(7, "service", "app1");
+        assert_eq!(principal.der, SimPrincipal::new(7, "service", "app1").der);
+        let leaf = claviger_server::parse_leaf_certificate(&principal.der).expect("a certificate");
+        assert_eq!(leaf.uris, [principal.identity.to_string()]);
+        let (key, der) = node_credentials(7, NodeId(2));
+        assert_eq!(claviger_server::parse_leaf_certificate(&der).and_then(|l| l.ed25519), Some(key.public_key()));
+        assert_eq!(custodian_credentials(7, 1).keys, custodian_credentials(7, 1).keys);
+    }
+}

@@ -1,0 +1,185 @@
+//! Checks that a version number always names the same key material, and that a version encrypts only after it is
+//! committed.
+
+use super::{Invariant, Violations};
+use claviger_core::key::KeyRecord;
+use claviger_core::name::{KeyId, MaterialId};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Remembers every key version that any response has shown.
+pub struct KeyVersionChecker {
+    violations: Arc<Violations>,
+    known: Mutex<KnownVersions>,
+}
+
+#[derive(Default)]
+struct KnownVersions {
+    /// The id of each key of the run, and the key of each id.
+    ids: BTreeMap<u64, KeyId>,
+    keys: BTreeMap<KeyId, u64>,
+    /// The material of each version, and the version of each material.
+    materials: BTreeMap<(KeyId, u32), MaterialId>,
+    versions: BTreeMap<MaterialId, (KeyId, u32)>,
+}
+
+impl KeyVersionChecker {
+    /// A checker that has observed nothing yet.
+    pub fn new(violations: Arc<Violations>) -> Self {
+        KeyVersionChecker { violations, known: Mutex::default() }
+    }
+
+    /// Checks a key record from a response. `key` is the key's number in this run.
+    pub fn check_record(&self, key: u64, record: &KeyRecord) {
+        let mut problems = self.known.lock().observe_all_versions(key, record);
+        if !record.versions.is_sorted_by(|a, b| a.number < b.number) {
+            problems.push("its version numbers do not ascend".into());
+        }
+        if record.versions.last().map(|version| version.number) != Some(record.primary) {
+            problems.push(format!("its primary, {}, is not its newest version", record.primary));
+        }
+        self.report_problems(key, &problems);
+    }
+
+    /// Checks an encryption. `committed` is the key in the responding node's applied state, at the moment of the
+    /// response.
+    pub fn check_encryption(
+        &self,
+        key: u64,
+        id: KeyId,
+        version: u32,
+        material: MaterialId,
+        committed: Option<&KeyRecord>,
+    ) {
+        let mut problems = Vec::new();
+        problems.extend(self.known.lock().observe_version(key, id, version, material));
+        match committed.map(|record| (record.id == id, record.version(version), record.primary)) {
+            None => problems.push(format!("version {version} encrypted, but no key is committed")),
+            Some((false, ..)) => problems.push(format!("{id} encrypted, but another key is committed")),
+            Some((true, None, primary)) => {
+                problems.push(format!("version {version} encrypted, but {primary} is the newest that is committed"));
+            }
+            Some((true, Some(committed), primary)) => {
+                if committed.material != material || version > primary {
+                    problems.push(format!("version {version} encrypted with {material}, committed is {committed:?}"));
+                }
+            }
+        }
+        self.report_problems(key, &problems);
+    }
+
+    fn report_problems(&self, key: u64, problems: &[String]) {
+        self.violations
+            .check(Invariant::UniqueVersions, problems.is_empty(), || format!("key {key}: {}", problems.join("; ")));
+    }
+}
+
+impl KnownVersions {
+    fn observe_all_versions(&mut self, key: u64, record: &KeyRecord) -> Vec<String> {
+        let versions = record.versions.iter();
+        versions.filter_map(|version| self.observe_version(key, record.id, version.number, version.material)).collect()
+    }
+
+    /// Records a version. Returns the problem if it contradicts an earlier observation.
+    fn observe_version(&mut self, key: u64, id: KeyId, version: u32, material: MaterialId) -> Option<String> {
+        let (first_id, first_key) = (*self.ids.entry(key).or_insert(id), *self.keys.entry(id).or_insert(key));
+        if (first_id, first_key) != (id, key) {
+            return Some(format!("its id is {id}; it was {first_id}, and {id} was of key {first_key}"));
+        }
+        let first = *self.materials.entry((id, version)).or_insert(material);
+        if first != material {
+            return Some(format!("version {version} has material {material}, but had {first}"));
+        }
+        let (other, number) = *self.versions.entry(material).or_insert((id, version));
+        ((other, number) != (id, version))
+            .then(|| format!("version {version} has material {material}, which is that of version {number} of {other}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::linearizable::fixtures::key_record;
+    use super::super::with_violations;
+    use super::*;
+    use claviger_core::key::KeyVersion;
+
+    /// The number of violations after a valid history of two keys, followed by `then`.
+    fn count_violations_after(then: impl FnOnce(&KeyVersionChecker)) -> usize {
+        with_violations(|violations| {
+            let versions = KeyVersionChecker::new(violations.clone());
+            [(1, key_record(1, 1, 0)), (1, key_record(1, 2, 0)), (2, key_record(2, 1, 0))].iter().for_each(
+                |(key, record)| {
+                    versions.check_record(*key, record);
+                },
+            );
+            then(&versions);
+            assert!(violations.to_vec().iter().all(|b| b.invariant == Invariant::UniqueVersions));
+            assert!(violations.check_counts()[&Invariant::UniqueVersions] >= 3);
+            violations.to_vec().len()
+        })
+    }
+
+    fn record_with_versions(change: impl FnOnce(&mut Vec<KeyVersion>)) -> KeyRecord {
+        let mut record = key_record(1, 3, 0);
+        change(&mut record.versions);
+        record
+    }
+
+    #[test]
+    fn version_number_must_keep_its_material() {
+        assert_eq!(count_violations_after(|v| v.check_record(1, &record_with_versions(|_| ()))), 0);
+        let other = MaterialId([0xee; 8]);
+        assert_eq!(
+            count_violations_after(|v| v.check_record(1, &record_with_versions(|list| list[1].material = other))),
+            1,
+            "another material"
+        );
+        assert_eq!(
+            count_violations_after(
+                |v| v.check_record(1, &record_with_versions(|list| list[2].material = list[0].material))
+            ),
+            1,
+            "a shared one"
+        );
+        assert_eq!(
+            count_violations_after(|v| v.check_record(1, &record_with_versions(|list| list.swap(0, 1)))),
+            1,
+            "out of order"
+        );
+        assert_eq!(
+            count_violations_after(|v| v.check_record(1, &KeyRecord { primary: 2, ..record_with_versions(|_| ()) })),
+            1,
+            "an old primary"
+        );
+        assert_eq!(count_violations_after(|v| v.check_record(2, &key_record(1, 2, 0))), 1, "another key's id");
+    }
+
+    #[test]
+    fn only_a_committed_version_encrypts() {
+        let key = key_record(1, 2, 0);
+        let (id, material) = (key.id, key.versions[1].material);
+        assert_eq!(count_violations_after(|v| v.check_encryption(1, id, 2, material, Some(&key))), 0);
+        assert_eq!(
+            count_violations_after(|v| v.check_encryption(1, id, 2, material, Some(&key_record(1, 3, 0)))),
+            0,
+            "it was rotated meanwhile"
+        );
+        assert_eq!(
+            count_violations_after(|v| v.check_encryption(1, id, 2, material, Some(&key_record(1, 1, 0)))),
+            1,
+            "before it is committed"
+        );
+        assert_eq!(count_violations_after(|v| v.check_encryption(1, id, 2, material, None)), 1, "no key");
+        assert_eq!(
+            count_violations_after(|v| v.check_encryption(1, id, 2, key.versions[0].material, Some(&key))),
+            1,
+            "another's material"
+        );
+        assert_eq!(
+            count_violations_after(|v| v.check_encryption(1, id, 2, material, Some(&key_record(2, 2, 0)))),
+            1,
+            "another key"
+        );
+    }
+}

@@ -1,0 +1,145 @@
+//! Mutation testing: plants each bug in turn, and reports which seed and invariant catch it. A bug counts as caught
+//! only if the expected invariant is violated, the planted branch was executed, and the same seed passes without the
+//! bug.
+#![allow(clippy::print_stdout, reason = "a command line tool prints to standard output")]
+
+use crate::invariants::Invariant;
+use crate::plan::{FaultKind, RunPlan};
+use crate::run::{RunOptions, RunReport, run};
+use claviger_core::mutants::Mutant;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Half of all planted bugs must be caught within this many seeds. This applies only when all are tested, because a
+/// sample may consist of the harder ones.
+const MEDIAN_SEEDS_MAX: u64 = 50;
+
+/// The invariant that must catch a planted bug.
+pub fn expected_invariant(mutant: Mutant) -> Invariant {
+    match mutant {
+        Mutant::CheckpointNotCompared | Mutant::TruncationKeepsApplied => Invariant::StateAgreement,
+        Mutant::SnapshotNotSynced => Invariant::Durability,
+        Mutant::VoteNotPersisted | Mutant::HandshakeSkipped => Invariant::RaftSafety,
+        // A node exits if it finds less log than it acknowledged, or records that no key decrypts.
+        Mutant::AckBeforeSync | Mutant::MarkNotRead | Mutant::TermForgottenEarly => Invariant::NoNodeFailure,
+        Mutant::OpenedUnproven => Invariant::SnapshotTrust,
+        Mutant::ReadWithoutBarrier | Mutant::ReliesNotCompared => Invariant::Linearizable,
+        Mutant::DecideWithoutCancel | Mutant::RequestForgotten => Invariant::AtMostOnce,
+        Mutant::VersionReused => Invariant::UniqueVersions,
+        Mutant::RightsSeenOnce | Mutant::AnswerGrownOld => Invariant::Revocation,
+        Mutant::RevisionNotAwaited | Mutant::TimeGoesBack => Invariant::MonotonicTime,
+        Mutant::SealedStillAnswers | Mutant::SealAllForgotten => Invariant::Sealed,
+        Mutant::LowDegree | Mutant::MandateOfTooFew => Invariant::Threshold,
+        Mutant::ApprovalsNotCounted => Invariant::Approvals,
+        Mutant::PageAfterAnswer | Mutant::HangUpNotFollowed => Invariant::Audit,
+        Mutant::FewRequestsExpire => Invariant::BoundedState,
+        Mutant::RetiredStillHeard | Mutant::OthersNotLookedFor => Invariant::MemberList,
+        Mutant::SignatureNotVerified | Mutant::SupersededStillSigns => Invariant::NoForgery,
+        Mutant::NonceRepeated => Invariant::UniqueNonces,
+        Mutant::StreamEndNotFlagged | Mutant::BadItemSpoils => Invariant::Decryptable,
+        Mutant::RotatedTwice => Invariant::RotatedOnce,
+        Mutant::DestroyedStillOpens => Invariant::Destroyed,
+        Mutant::DestroyedByOneClock | Mutant::LeapIgnored => Invariant::DestroyDelay,
+        Mutant::RecordInClear => Invariant::NoSecretLeak,
+    }
+}
+
+/// True if the plan has the faults that the bug needs. Other seeds are skipped, because they would only cost time.
+fn can_trigger(mutant: Mutant, plan: &RunPlan) -> bool {
+    let has = |kinds: &[FaultKind]| plan.faults.iter().any(|fault| kinds.contains(&fault.kind));
+    match mutant {
+        Mutant::SealAllForgotten => plan.hsms && has(&[FaultKind::SealAll]),
+        Mutant::CheckpointNotCompared => has(&[FaultKind::CorruptMemory]),
+        Mutant::MarkNotRead | Mutant::HandshakeSkipped => has(&[FaultKind::RollBackDisk, FaultKind::WipeDisk]),
+        Mutant::SnapshotNotSynced => has(&[FaultKind::SnapshotCrashes]),
+        Mutant::DestroyedByOneClock => has(&[FaultKind::ClockJump]),
+        Mutant::LeapIgnored => has(&[FaultKind::BadTimeSource]),
+        _ => true,
+    }
+}
+
+/// The run that caught a planted bug.
+struct CatchingRun {
+    seed: u64,
+    /// The position of this seed in the search, from 1.
+    tried: u64,
+    report: RunReport,
+}
+
+/// Searches for each bug, with seeds from 1 up. Returns true if all were caught soon enough.
+pub fn test_mutants(mutants: &[Mutant], seeds_max: u64, jobs: usize) -> bool {
+    let (mut tries, mut missed) = (Vec::new(), Vec::new());
+    for mutant in mutants {
+        match find_catching_seed(*mutant, seeds_max, jobs) {
+            Ok(caught) => {
+                tries.push(caught.tried);
+                println!("{}", format_catch(*mutant, &caught));
+            }
+            Err(error) => {
+                println!("{:<26} NOT CAUGHT within {seeds_max} seeds: {error}", mutant.as_str());
+                missed.push(mutant.as_str());
+            }
+        }
+    }
+    tries.sort_unstable();
+    let median = tries.get(tries.len() / 2).copied().unwrap_or(0);
+    println!("mutants: {} of {} caught, median at seed {median}", tries.len(), mutants.len());
+    missed.is_empty() && (mutants.len() < Mutant::ALL.len() || median <= MEDIAN_SEEDS_MAX)
+}
+
+fn format_catch(mutant: Mutant, caught: &CatchingRun) -> String {
+    let invariant = expected_invariant(mutant);
+    let what = caught.report.violations.iter().find(|b| b.invariant == invariant).map_or("", |b| b.message.as_str());
+    let what: String = what.lines().next().unwrap_or_default().chars().take(90).collect();
+    format!(
+        "{:<26} seed {:<4} {:<13} executed {:>8}: {what}",
+        mutant.as_str(),
+        caught.seed,
+        invariant,
+        caught.report.mutant_executions
+    )
+}
+
+/// Searches on several threads for the first seed that catches the bug.
+fn find_catching_seed(mutant: Mutant, seeds_max: u64, jobs: usize) -> Result<CatchingRun, String> {
+    let (next, done, best) = (AtomicU64::new(1), AtomicBool::new(false), Mutex::new(None::<CatchingRun>));
+    let (executed, others) = (AtomicU64::new(0), Mutex::new(Vec::new()));
+    std::thread::scope(|scope| {
+        for _ in 0..jobs.max(1) {
+            scope.spawn(|| {
+                while !done.load(Ordering::Relaxed) {
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    if seed > seeds_max {
+                        return;
+                    }
+                    if !can_trigger(mutant, &RunPlan::from_seed(seed)) {
+                        continue;
+                    }
+                    let stop_on = Some(expected_invariant(mutant));
+                    let report = run(&RunOptions { seed, mutant: Some(mutant), stop_on, ..RunOptions::default() });
+                    executed.fetch_add(report.mutant_executions, Ordering::Relaxed);
+                    others.lock().extend(report.violations.iter().map(|b| b.invariant));
+                    if confirm_catch(mutant, seed, &report) {
+                        done.store(true, Ordering::Relaxed);
+                        let mut best = best.lock();
+                        if best.as_ref().is_none_or(|b| seed < b.seed) {
+                            *best = Some(CatchingRun { seed, tried: seed, report });
+                        }
+                    }
+                }
+            });
+        }
+    });
+    best.into_inner().ok_or_else(|| {
+        let mut others = others.into_inner();
+        others.sort_unstable();
+        others.dedup();
+        format!("executed {} times; invariants violated: {others:?}", executed.into_inner())
+    })
+}
+
+fn confirm_catch(mutant: Mutant, seed: u64, report: &RunReport) -> bool {
+    let invariant = expected_invariant(mutant);
+    let is_violated = report.mutant_executions > 0 && report.violations.iter().any(|b| b.invariant == invariant);
+    is_violated && run(&RunOptions { seed, control_for: Some(mutant), ..RunOptions::default() }).violations.is_empty()
+}
