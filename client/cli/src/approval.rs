@@ -1,11 +1,11 @@
 //! `claviger approval`: calls that wait until custodians approve them.
 
-use crate::cluster_proof::VerifiedCluster;
-use crate::custodian_files;
+use crate::custody::cluster_proof::VerifiedCluster;
+use crate::custody::custodian_files;
+use crate::custody::rollback_check::RollbackArgs;
 use crate::display::{format_expiry, format_timestamp, parse_spoken_id, pluralize};
 use crate::failure::Failure;
 use crate::output::{CommandReport, Printer, format_table};
-use crate::rollback_check::RollbackArgs;
 use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, v1};

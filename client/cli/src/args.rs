@@ -1,8 +1,9 @@
 //! The command line as a whole: the options that every verb takes, and the list of verbs.
 
+use crate::custody::{custodian, snapshot_decrypt};
 use crate::{
-    approval, audit, cert, console, crypt, custodian, datakey, inspect, key, object, operator, output::OutputFormat,
-    reencrypt, report, role, security_key, sign, snapshot_decrypt, tenant, version_and_completions, whoami,
+    approval, audit, cert, console, crypt, datakey, inspect, key, object, operator, output::OutputFormat, reencrypt,
+    report, role, security_key, sign, tenant, version_and_completions, whoami,
 };
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;

@@ -10,15 +10,11 @@ mod base64;
 mod cert;
 mod ciphertext;
 mod clock;
-mod cluster_proof;
 mod confirm;
 mod console;
 mod crypt;
-mod custodian;
-mod custodian_file_format;
-mod custodian_files;
+mod custody;
 mod datakey;
-mod dealt_shares;
 mod diagnose;
 mod display;
 mod failure;
@@ -27,34 +23,24 @@ mod html;
 mod inspect;
 mod intended_operation;
 mod key;
-mod key_slots;
 mod members;
 mod object;
-mod offer_share;
-mod openpgp;
 mod operator;
 mod output;
-mod paper_backup;
 mod period;
-mod prove_share;
 mod random;
-mod recovery;
 mod reencrypt;
 mod report;
-mod reshare;
 mod role;
-mod rollback_check;
 mod security_key;
 mod settings;
 mod sign;
 mod snapshot;
-mod snapshot_decrypt;
 mod status;
 mod stream;
 mod tenant;
 mod tenant_typo;
 mod text_encoding;
-mod transcripts;
 mod version_and_completions;
 mod whoami;
 mod x509;
@@ -139,7 +125,7 @@ fn dispatch(verb: Verb, settings: &CliSettings, out: &Printer) -> Result<Command
         match verb {
             Verb::Cert(verb) => cert::run(verb),
             Verb::Operator(verb) => operator::run(verb, settings, out).await,
-            Verb::Custodian(verb) => custodian::run(verb, settings, out).await,
+            Verb::Custodian(verb) => custody::custodian::run(verb, settings, out).await,
             Verb::Key(verb) => key::run(verb, settings).await,
             Verb::Encrypt(verb) => crypt::encrypt(verb, settings).await,
             Verb::Decrypt(verb) => crypt::decrypt(verb, settings).await,
@@ -155,7 +141,7 @@ fn dispatch(verb: Verb, settings: &CliSettings, out: &Printer) -> Result<Command
             Verb::Role(verb) => role::run(verb, settings).await,
             Verb::Approval(verb) => approval::run(verb, settings, out).await,
             Verb::SecurityKey(verb) => security_key::run(verb, settings).await,
-            Verb::Snapshot(verb) => snapshot_decrypt::run(verb),
+            Verb::Snapshot(verb) => custody::snapshot_decrypt::run(verb),
             Verb::Audit(verb) => audit::run(verb, settings, out).await,
             Verb::Report(verb) => report::run(&verb, settings, out).await,
             Verb::Console(verb) => console::run(&verb, settings, out).await,

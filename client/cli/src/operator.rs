@@ -1,23 +1,23 @@
 //! `claviger operator`: initializes, opens, seals and watches the cluster.
 
 use crate::clock;
-use crate::custodian_files::{self, SparesArgs};
-use crate::dealt_shares;
+use crate::custody::custodian_files::{self, SparesArgs};
+use crate::custody::dealt_shares;
+use crate::custody::key_slots;
+use crate::custody::offer_share;
+use crate::custody::prove_share;
+use crate::custody::recovery;
+use crate::custody::reshare;
+use crate::custody::rollback_check::RollbackArgs;
+use crate::custody::transcripts;
 use crate::diagnose;
 use crate::display::{ceremony_json, ceremony_text, group_digits};
 use crate::failure::{EXIT_FAILED, EXIT_SEALED, Failure};
-use crate::key_slots;
 use crate::members;
-use crate::offer_share;
 use crate::output::{CommandReport, Printer};
-use crate::prove_share;
-use crate::recovery;
-use crate::reshare;
-use crate::rollback_check::RollbackArgs;
 use crate::settings::CliSettings;
 use crate::snapshot;
 use crate::status::{self, GatheredStatus};
-use crate::transcripts;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, Endpoint, Error, Why, v1};
 use claviger_core::codec::Canonical;

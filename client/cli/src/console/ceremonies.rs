@@ -1,10 +1,10 @@
 //! The custodians: who holds a share, what they are asked to sign, and what they have done.
 
 use super::layout::{command_list, section, table, text_cells};
+use crate::custody::transcripts::{self, describe_action, join_names};
 use crate::display::{format_timestamp_seconds, format_unix_seconds};
 use crate::failure::Failure;
 use crate::status::OTHERS_WAIT;
-use crate::transcripts::{self, describe_action, join_names};
 use claviger_client::{Client, Error, v1};
 use claviger_core::config_chain::compute_lineage;
 use maud::{Markup, html};

@@ -2,8 +2,8 @@
 
 use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
+use crate::custody::transcripts::{describe_action, join_names};
 use crate::display::{format_timestamp_seconds, format_unix_seconds, join_short_names, pluralize, to_unix_ms};
-use crate::transcripts::{describe_action, join_names};
 use claviger_client::v1;
 use claviger_core::config_chain::compute_lineage;
 use claviger_core::custody::transcript::{CustodianAction, ProvenAction};

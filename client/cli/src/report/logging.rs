@@ -3,7 +3,7 @@
 use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
 use crate::audit::unusual::{describe_finding, hour_start, to_hour};
-use crate::cluster_proof::VerifiedCluster;
+use crate::custody::cluster_proof::VerifiedCluster;
 use crate::display::{format_timestamp_seconds, format_unix_seconds, pluralize, to_unix_ms};
 use claviger_client::v1;
 use claviger_core::key::DAY_MS;

@@ -1,6 +1,6 @@
 //! The state of a cluster, as a node proves it: verified from the genesis on, and by the signatures of the members.
 
-use crate::rollback_check::ProvenClusterState;
+use crate::custody::rollback_check::ProvenClusterState;
 use claviger_client::v1;
 use claviger_core::audit::{AuditLogHead, SignedHead};
 use claviger_core::cluster_config::SignedConfig;

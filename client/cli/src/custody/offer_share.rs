@@ -1,14 +1,14 @@
 //! Offers a share to a ceremony, after the cluster's signed genesis has proven that the ceremony is its own.
 
 use crate::clock::now;
-use crate::cluster_proof::VerifiedCluster;
-use crate::custodian::check_share_is_current;
-use crate::custodian_files::{self, CustodianPrivateKeys, DecryptedShare};
+use crate::custody::cluster_proof::VerifiedCluster;
+use crate::custody::custodian::check_share_is_current;
+use crate::custody::custodian_files::{self, CustodianPrivateKeys, DecryptedShare};
+use crate::custody::rollback_check::{ProvenClusterState, RollbackArgs};
 use crate::display::{ceremony_json, ceremony_text};
 use crate::failure::Failure;
 use crate::output::{CommandReport, Printer, warn};
 use crate::random;
-use crate::rollback_check::{ProvenClusterState, RollbackArgs};
 use crate::settings::CliSettings;
 use crate::status::{self, GatheredStatus};
 use claviger_client::{Client, Error, v1};

@@ -2,11 +2,11 @@
 //! custodians.
 
 use crate::clock;
-use crate::cluster_proof::VerifiedCluster;
-use crate::custodian_files::{self, DecryptedShare};
+use crate::custody::cluster_proof::VerifiedCluster;
+use crate::custody::custodian_files::{self, DecryptedShare};
+use crate::custody::offer_share::check_caller_is_holder;
 use crate::display::{format_expiry, format_timestamp, matches_typed_digest, signers_json, signers_text};
 use crate::failure::Failure;
-use crate::offer_share::check_caller_is_holder;
 use crate::output::{CommandReport, Printer};
 use crate::settings::CliSettings;
 use clap::Args;

@@ -64,10 +64,10 @@ fn private_file_is_recognized_with_any_line_endings() {
     let text = fs::read_to_string(&private_file).unwrap();
     for carried in [text.clone(), text.trim_end().to_owned(), text.replace('\n', "\r\n"), format!("\u{feff}{text}\n")] {
         fs::write(&private_file, carried).unwrap();
-        assert!(crate::custodian::describe_file_kind(&private_file).unwrap().starts_with("private"));
+        assert!(crate::custody::custodian::describe_file_kind(&private_file).unwrap().starts_with("private"));
         assert!(read_private(&private_file).is_ok());
     }
-    assert_eq!(crate::custodian::describe_file_kind(&public_file).unwrap(), "public");
+    assert_eq!(crate::custody::custodian::describe_file_kind(&public_file).unwrap(), "public");
 }
 
 /// The file comes from another person.

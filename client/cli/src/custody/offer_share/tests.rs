@@ -1,5 +1,5 @@
 use super::*;
-use crate::custodian_files::tests::identity;
+use crate::custody::custodian_files::tests::identity;
 use claviger_core::cluster_config::{ClusterConfig, SignedConfig};
 use claviger_core::crypto::{SigningKey, sha256, sign, sign_config};
 use claviger_core::custody::mandate::{Mandate, RecoverySource};

@@ -1,20 +1,20 @@
 //! `claviger custodian`: commands for the holder of a share.
 
-use crate::custodian_files::{self, DecryptedShare};
+use crate::custody::custodian_files::{self, DecryptedShare};
+use crate::custody::offer_share;
+use crate::custody::openpgp;
+use crate::custody::paper_backup;
+use crate::custody::prove_share;
+use crate::custody::recovery;
+use crate::custody::reshare;
+use crate::custody::rollback_check::RollbackArgs;
+use crate::custody::transcripts;
 use crate::display::parse_spoken_id;
 use crate::failure::Failure;
 use crate::files::{self, file_error};
-use crate::offer_share;
-use crate::openpgp;
 use crate::output::{CommandReport, Printer};
-use crate::paper_backup;
-use crate::prove_share;
-use crate::recovery;
-use crate::reshare;
-use crate::rollback_check::RollbackArgs;
 use crate::settings::CliSettings;
 use crate::status::{self, CallerShareStatus};
-use crate::transcripts;
 use clap::{Args, Subcommand};
 use claviger_core::config_chain::spoken_fingerprint;
 use claviger_core::custody::duties::DUTIES;

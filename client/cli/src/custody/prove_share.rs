@@ -1,14 +1,14 @@
 //! `claviger custodian rehearse` and `claviger operator shares`: whether the custodians still have their shares.
 
 use crate::clock;
-use crate::cluster_proof::VerifiedCluster;
-use crate::custodian_files::{self, CustodianPrivateKeys, DecryptedShare};
+use crate::custody::cluster_proof::VerifiedCluster;
+use crate::custody::custodian_files::{self, CustodianPrivateKeys, DecryptedShare};
+use crate::custody::offer_share::{self, check_caller_is_holder};
+use crate::custody::rollback_check::{ProvenClusterState, RollbackArgs};
 use crate::display::format_timestamp;
 use crate::failure::Failure;
 use crate::files::file_error;
-use crate::offer_share::{self, check_caller_is_holder};
 use crate::output::{CommandReport, format_table};
-use crate::rollback_check::{ProvenClusterState, RollbackArgs};
 use crate::settings::CliSettings;
 use clap::Args;
 use claviger_client::v1;

@@ -3,15 +3,15 @@
 mod progress;
 
 use crate::clock;
-use crate::cluster_proof::VerifiedCluster;
-use crate::custodian_files::{self, CustodianPrivateKeys, DecryptedShare, SparesArgs};
-use crate::dealt_shares;
+use crate::custody::cluster_proof::VerifiedCluster;
+use crate::custody::custodian_files::{self, CustodianPrivateKeys, DecryptedShare, SparesArgs};
+use crate::custody::dealt_shares;
+use crate::custody::offer_share::check_caller_is_holder;
+use crate::custody::rollback_check::{ProvenClusterState, RollbackArgs};
 use crate::display::{format_time_left, group_digits, join_short_names, matches_typed_digest};
 use crate::failure::Failure;
 use crate::files::file_error;
-use crate::offer_share::check_caller_is_holder;
 use crate::output::{CommandReport, Printer, prompt_yes_or_no, warn};
-use crate::rollback_check::{ProvenClusterState, RollbackArgs};
 use crate::settings::CliSettings;
 use crate::status;
 use clap::Args;
@@ -466,7 +466,7 @@ fn describe_resharing(resharing: &Resharing) -> ResharingDescription {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::custodian_files::tests::{create_custodian_with_shares, identity};
+    use crate::custody::custodian_files::tests::{create_custodian_with_shares, identity};
     use claviger_core::custody::key_slot::{KeySlot, RootKey, SlotKek, SlotKind};
     use claviger_core::drbg::{Drbg, Fresh};
     use claviger_core::member_list::{CustodianKeys, ShareHolder};

@@ -1,6 +1,6 @@
 //! Writes new share files for their holders. The node sends them only once, so each file is read back.
 
-use crate::custodian_files;
+use crate::custody::custodian_files;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy, file_error};
 use claviger_client::v1;
@@ -81,7 +81,7 @@ pub fn format_paths(written: &[PathBuf]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::custodian_files::tests::identity;
+    use crate::custody::custodian_files::tests::identity;
 
     #[test]
     fn existing_share_files_are_never_overwritten() {

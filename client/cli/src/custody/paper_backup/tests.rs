@@ -1,7 +1,7 @@
 //! Reads printed pages back with other programs than ours.
 
 use super::*;
-use crate::custodian_files::tests::create_custodian_with_shares;
+use crate::custody::custodian_files::tests::create_custodian_with_shares;
 use std::fs;
 use std::path::Path;
 use std::process::Command;

@@ -1,9 +1,9 @@
 //! A custodian's files: a private and a public key file, and a share file. Everything here works offline.
 
-use crate::custodian_file_format;
+use crate::custody::custodian_file_format;
+use crate::custody::openpgp;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy, file_error};
-use crate::openpgp;
 use crate::output::warn;
 use crate::random;
 use age::secrecy::ExposeSecret;

@@ -1,7 +1,7 @@
 //! The last state that a cluster proved to a custodian, in a file beside the custodian's private file. A cluster that
 //! shows an older state is a copy, or its disks were rolled back.
 
-use crate::custodian_file_format;
+use crate::custody::custodian_file_format;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy, file_error};
 use crate::output::warn;

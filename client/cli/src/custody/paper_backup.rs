@@ -3,10 +3,10 @@
 
 mod page;
 
-use crate::custodian_files;
+use crate::custody::custodian_files;
+use crate::custody::openpgp;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy, file_error};
-use crate::openpgp;
 use crate::output::CommandReport;
 use clap::Args;
 use claviger_core::config_chain::spoken_fingerprint;

@@ -2,7 +2,7 @@
 //! stay in memory.
 
 use crate::crypt::CIPHERTEXT_BYTES_MAX;
-use crate::custodian_files::{open_share, read_private};
+use crate::custody::custodian_files::{open_share, read_private};
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy, TempFile, file_error};
 use crate::key::parse_pair;
