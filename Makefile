@@ -213,7 +213,7 @@ powercut: setup ## The power goes under three real nodes, again and again (root;
 
 # The release profile: `ci` has assertions on, those of openraft among them. The foreign C and C++ has one
 # set of flags in both, and comes out of the compiler cache.
-BENCH_PROGRAMS = cargo build --workspace --release $(foreach program,clavigerd claviger claviger-ceiling claviger-kms-plugin bench,--bin $(program))
+BENCH_PROGRAMS = cargo build --workspace --release $(foreach program,clavigerd claviger claviger-baseline claviger-kms-plugin bench,--bin $(program))
 
 .PHONY: bench
 bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, 15 minutes (ONLY=calls|bulk|algorithms|protocols|file|writes|failover|growth)

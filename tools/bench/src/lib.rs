@@ -159,7 +159,7 @@ pub async fn run(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
 async fn start_baseline_cluster(threads: usize) -> Result<ProcessCluster> {
     let mut cluster = ProcessCluster::prepare(3, "bench")?;
     for node in &mut cluster.nodes {
-        node.program = "claviger-ceiling".into();
+        node.program = "claviger-baseline".into();
         node.environment.push(("CLAVIGERD_LIMITS_THREADS".into(), threads.to_string()));
     }
     start_and_open(&mut cluster).await?;
