@@ -83,8 +83,8 @@ pub fn check(history: &History) -> (CheckerVerdict, Vec<WorstGap>) {
     let clients = group_by(history.calls.iter().filter(is_measured), |call| (call.client, call.host.as_str()));
     let mut measured = 0;
     for (&(client, host), calls) in &clients {
-        let waits = find_waits(calls);
         for Period { time, situation } in split_run_into_periods(history, client, host) {
+            let waits = find_waits(calls, time.start);
             let clipped = waits.iter().map(|wait| wait.start.max(time.start)..wait.end.min(time.end));
             let Some(longest) = clipped.filter(|wait| !wait.is_empty()).max_by_key(|wait| wait.end - wait.start) else {
                 continue;
@@ -120,7 +120,9 @@ pub fn check(history: &History) -> (CheckerVerdict, Vec<WorstGap>) {
 }
 
 /// A wait lasts from the first call after a success to the end of the next success. So the client's own pace is no gap.
-fn find_waits(calls: &[&Call]) -> Vec<Range<Nanos>> {
+/// Calls that ended before `since` do not count: the client's pause after a failure in an earlier period is no gap either.
+fn find_waits(calls: &[&Call], since: Nanos) -> Vec<Range<Nanos>> {
+    let calls = &calls[calls.iter().take_while(|call| call.ended < since).count()..];
     let attempts = calls.split_inclusive(|call| call.outcome == Outcome::Ok);
     attempts.filter_map(|attempts| Some(attempts.first()?.began..attempts.last()?.ended)).collect()
 }
@@ -259,6 +261,19 @@ mod tests {
         assert_valid(&check(20_000..32_000));
         assert_violation(&check(20_000..32_500), "after-recovery");
         assert_violation(&check(45_000..46_500), "calm");
+    }
+
+    #[test]
+    fn pause_after_a_failure_during_an_outage_is_no_gap_after_it() {
+        let check_with_failures_at = |times_ms: &[u64]| {
+            let call = |time_ms| successful_call(ClientKind::Command, Operation::Encrypt, time_ms);
+            let failures = times_ms.iter().map(|time_ms| Call { outcome: Outcome::Failed, ..call(*time_ms) });
+            let mut history = single_node_history(failures.chain([call(32_400)]), Default::default());
+            history.faults.push(fault_of_node_1(FaultClass::NoMajority, 20_000..30_000));
+            check(&history).0
+        };
+        assert_valid(&check_with_failures_at(&[29_900]));
+        assert_violation(&check_with_failures_at(&[29_900, 30_100]), "after-recovery");
     }
 
     #[test]
