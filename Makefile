@@ -157,14 +157,14 @@ else
 endif
 
 .PHONY: mutants
-mutants: sim-build ## Is every planted bug found, by which seed and promise? (NAMES=a,b for some of them)
+mutants: sim-build ## Is every planted bug found, by which seed and invariant? (NAMES=a,b for some of them)
 	$(SIM) --mutants $(NAMES)
 
 .PHONY: sim-some
 sim-some: sim-build ## What CI runs of the simulator: 12 kept seeds, the canary, which must be red, and two planted bugs that change with the commit
 	$(SIM) --minutes 0 --seeds <(grep -v '^#' sim/seeds.txt | head -n 12) --twice 1
-	@if $(SIM) --seed 1 --until 30 --canary > $(SIM_TARGET)/canary.txt; then echo "the canary was not told"; exit 1; fi
-	@grep -q '^replay: make sim SEED=1' $(SIM_TARGET)/canary.txt && echo "the canary was told"
+	@if $(SIM) --seed 1 --until 30 --canary > $(SIM_TARGET)/canary.txt; then echo "the canary was not reported"; exit 1; fi
+	@grep -q '^replay: make sim SEED=1' $(SIM_TARGET)/canary.txt && echo "the canary was reported"
 	$(SIM) --mutants --some 2 --from $(COMMIT)
 
 .PHONY: sim-bench
