@@ -103,8 +103,8 @@ is "the address of a retired node does not" "nodes 1 2 3 can be restarted / " "$
 begin . '.cluster.leader = 0'
 is "nor a cluster without a leader" "nothing is restarted: there is no leader / " "$(WAIT=1 play 1=unit:node-1)"
 
-begin . '.endpoints += [{endpoint: "b:1", error: "the audit book cannot be written"}]'
-is "nor a node that answers with an error" "b:1: the audit book cannot be written / " "$(WAIT=1 play 1=unit:node-1)"
+begin . '.endpoints += [{endpoint: "b:1", error: "the audit log cannot be written"}]'
+is "nor a node that answers with an error" "b:1: the audit log cannot be written / " "$(WAIT=1 play 1=unit:node-1)"
 
 begin
 is "a node at another's place is refused" "node 1 is process 101, and unit:node-2 runs process 102" "$(play 1=unit:node-2)"

@@ -372,7 +372,7 @@ tests:
           - labels: ALERTS{alertname="ClavigerShareRefused", alertstate="firing", severity="warning", job="claviger", cluster="acme", instance="node-1"}
             value: 1
 
-  - name: an audit book that grows is good, one that shrinks is not
+  - name: an audit log that grows is good, one that shrinks is not
     interval: 1m
     input_series:
       - { series: 'claviger_audit_pages{job="claviger", cluster="acme", instance="node-1"}', values: "10+5x20" }
@@ -532,7 +532,7 @@ tests:
           - labels: ALERTS{alertname="ClavigerAuditUnsigned", alertstate="firing", severity="warning", job="claviger", cluster="acme", instance="node-1"}
             value: 1
 
-  - name: a book that failed is told before anybody is refused
+  - name: a failed audit log is reported before any caller is refused
     interval: 1m
     input_series:
       - { series: 'claviger_audit_book_failed{job="claviger", cluster="acme", instance="node-1"}', values: "0+0x3 1+0x17" }

@@ -33,11 +33,11 @@ signed with a stolen key.
 
 Examples:
   claviger audit verify --cert pki/node1.crt /var/lib/claviger/files/audit-*
-  claviger audit verify --cert pki/node1.crt --first 40213 book-7 book-8
+  claviger audit verify --cert pki/node1.crt --first 40213 audit-7 audit-8
   claviger audit verify --cert pki/node1.crt --snapshot monday.snapshot \\
       /var/lib/claviger/files/audit-*
   claviger audit verify \\
-      --key d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a book-1";
+      --key d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a audit-1";
 
 /// Bytes read from a file at a time.
 const CHUNK_BYTES: usize = 64 << 10;

@@ -196,7 +196,7 @@ pub async fn show_members(settings: &CliSettings) -> Result<CommandReport, Failu
     let moving = if status.moving { "\nthe votes are moving from one set of nodes to another" } else { "" };
     let head = ["node", "wanted", "is", "state", "log", "applied", "address", "identity"];
     let members = table_with_locations(&head, rows, &status.nodes);
-    Ok(CommandReport::new(json, format!("roster epoch {}{moving}\n{members}", status.roster_epoch)))
+    Ok(CommandReport::new(json, format!("member list epoch {}{moving}\n{members}", status.roster_epoch)))
 }
 
 pub async fn join(args: &JoinArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {

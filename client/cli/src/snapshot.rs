@@ -30,7 +30,7 @@ Examples:
   claviger operator snapshot save --out monday.snapshot
   claviger operator snapshot save --out monday.snapshot --force    # over the file of last week";
 const INSPECT_EXAMPLES: &str = "\
-Checks a snapshot without a cluster: that it is whole, that its data matches its state hash, that its header chain \
+Checks a snapshot without a cluster: that it is whole, that its data matches its state hash, that its config chain \
 is complete, and that a member signed it. Exits with 1 if one of these is not so. Give --lineage, as `init` printed \
 it: else a snapshot of any cluster passes.
 
@@ -240,7 +240,7 @@ fn snapshot_report(path: &Path, inspected: &VerifiedSnapshotFile) -> CommandRepo
         header.snapshot_id(),
         header.lineage,
         header.generation,
-        crate::display::pluralize(chain.length(), "header link"),
+        crate::display::pluralize(chain.length(), "cluster config"),
         header.revision,
         header.time,
         header.shared,

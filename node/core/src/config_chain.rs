@@ -84,7 +84,7 @@ impl ConfigChain {
         let mut configs = configs.into_iter();
         let first = configs.next().and_then(|signed_config| ConfigChain::from_genesis(signed_genesis, signed_config));
         let chain = first.and_then(|first| first.with_configs(configs.collect())).ok_or(BROKEN)?;
-        chain.with_member_list(member_list).ok_or("the roster is not the one that the header names")
+        chain.with_member_list(member_list).ok_or("the member list is not the one that the cluster config names")
     }
 
     /// Appends these configs. The result is valid only after [`ConfigChain::with_member_list`] has checked the member
@@ -308,7 +308,7 @@ fn find_put_value<'a>(txn: &'a Txn, key: &RecordKey) -> Option<&'a [u8]> {
     txn.puts.iter().find(|put| put.key == *key).map(|put| &put.value[..])
 }
 
-const BROKEN: &str = "the header chain is broken";
+const BROKEN: &str = "the config chain is broken";
 /// Tables that only a new config may change.
 const CHAIN_TABLES: [Table; 3] = [Table::ClusterConfig, Table::Genesis, Table::MemberList];
 /// A mandate may name a config that is this far back. A survivor's log may hold configs that it had not applied when

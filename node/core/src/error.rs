@@ -524,7 +524,7 @@ impl fmt::Display for UnavailableReason {
             UnavailableReason::Stopping => "the node is stopping; ask another",
             UnavailableReason::Contended => "other calls keep changing the same data; try again",
             UnavailableReason::Behind => "the node has not reached that revision yet",
-            UnavailableReason::AuditLogFull => "the audit book cannot be written",
+            UnavailableReason::AuditLogFull => "the audit log cannot be written",
             UnavailableReason::MembersChanging => {
                 "another change of members is under way; try again when it is done, or remove the node that it waits \
                  for"
@@ -543,7 +543,7 @@ impl fmt::Display for UnavailableReason {
                  another node"
             }
             UnavailableReason::AuditLogLost => {
-                "the audit book lacks records that the cluster knows, so the node cannot be opened; put the book's \
+                "the audit log lacks records that the cluster knows, so the node cannot be opened; put the log's \
                  files back, or replace the node"
             }
             UnavailableReason::RootKeyNotAccepted(node) => {

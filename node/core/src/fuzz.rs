@@ -299,7 +299,7 @@ fn fuzz_audit_log(bytes: &[u8]) {
     let (whole, numbers) = read([bytes, &[]]);
     assert!(
         (whole, &numbers) == (read([&bytes[..cut], &bytes[cut..]]).0, &numbers),
-        "it matters how a book is handed over"
+        "the result depends on how the audit log is cut into pieces"
     );
     assert!(numbers.windows(2).all(|two| two[1] == two[0] + 1), "pages out of order");
 }
@@ -375,7 +375,7 @@ mod tests {
             ("signed batch", |b| SignedBatch::from_bytes(b).is_ok()),
             ("transaction", |b| Txn::from_bytes(b).is_ok()),
             ("genesis", |b| Genesis::from_bytes(b).is_ok()),
-            ("header link", |b| SignedConfig::from_bytes(b).is_ok()),
+            ("cluster config", |b| SignedConfig::from_bytes(b).is_ok()),
             ("mandate", |b| SignedMandate::from_bytes(b).is_ok()),
             ("slot", |b| KeySlot::from_bytes(b).is_ok()),
             ("page", |b| AuditRecord::from_bytes(b).is_ok()),

@@ -76,7 +76,7 @@ fn fuzz_config(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Err(errors) = DaemonConfig::parse(Path::new("clavigerd.toml"), text, BTreeMap::new()) {
         assert!(!errors.0.is_empty(), "refused for nothing");
-        assert!(errors.to_string().contains("clavigerd.toml"), "a mistake without its file");
+        assert!(errors.to_string().contains("clavigerd.toml"), "an error does not name its file");
     }
 }
 

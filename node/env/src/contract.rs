@@ -179,7 +179,7 @@ async fn check_dropped_future_does_not_cancel_batch(disk: Arc<dyn Disk>) {
 
 async fn check_append_files_survive_reopening(open: &mut impl FnMut() -> Arc<dyn Disk>) {
     let disk = open();
-    let file = disk.open_file("contract.book-1").expect("a file can be made");
+    let file = disk.open_file("contract.file-1").expect("a file can be made");
     assert!(file.is_empty().expect("a file has a length"));
     file.append(b"one").expect("a file grows");
     file.append(b"two").expect("a file grows");
@@ -189,13 +189,13 @@ async fn check_append_files_survive_reopening(open: &mut impl FnMut() -> Arc<dyn
     assert_eq!(file.read_at(6, 1).expect("a file can be read"), b"");
     drop((file, disk));
     let disk = open();
-    assert!(disk.list_files().expect("files can be listed").contains(&"contract.book-1".to_owned()));
-    let file = disk.open_file("contract.book-1").expect("a file can be opened");
+    assert!(disk.list_files().expect("files can be listed").contains(&"contract.file-1".to_owned()));
+    let file = disk.open_file("contract.file-1").expect("a file can be opened");
     assert_eq!(file.len().expect("a file has a length"), 6);
     file.truncate(4).expect("a torn tail can be cut");
     file.append(b"!").expect("a file grows");
     assert_eq!(file.read_at(0, 99).expect("a file can be read"), b"onet!");
     drop(file);
-    disk.remove_file("contract.book-1").expect("a file can be removed");
-    assert!(!disk.list_files().expect("files can be listed").contains(&"contract.book-1".to_owned()));
+    disk.remove_file("contract.file-1").expect("a file can be removed");
+    assert!(!disk.list_files().expect("files can be listed").contains(&"contract.file-1".to_owned()));
 }

@@ -504,7 +504,7 @@ pub(crate) fn divergence_reason(node: NodeId, own: &ConfigChain, theirs: &NewerC
 const REHEARSAL: &str = "the other node only rehearses a restore";
 
 fn diverged_chain_error() -> PeerCallFailed {
-    PeerCallFailed::Refused("its header chain is not part of this node's chain".into())
+    PeerCallFailed::Refused("its config chain is not part of this node's chain".into())
 }
 
 fn unreadable_error() -> PeerCallFailed {

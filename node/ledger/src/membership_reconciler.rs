@@ -83,7 +83,7 @@ impl MembershipReconciler {
         else {
             return Ok(None);
         };
-        tracing::info!(?step, "changing Raft's membership to match the roster");
+        tracing::info!(?step, "changing Raft's membership to match the member list");
         let taken = runtime::timeout(STEP_TIMEOUT, self.execute_step(step.clone(), lead)).await;
         taken.map_err(|_| "it has not been confirmed yet")?.map(|()| Some(step))
     }

@@ -204,7 +204,7 @@ impl NodeFiles {
         else {
             return Ok(None);
         };
-        let damaged = StartFailed::Damaged("the header chain that this node joined with");
+        let damaged = StartFailed::Damaged("the config chain that this node joined with");
         let read = |r: &mut Reader<'_>| Ok((SignedGenesis::read(r)?, r.list(CONFIGS_MAX)?, MemberList::read(r)?));
         let mut reader = Reader::new(&bytes);
         let kept: Result<(SignedGenesis, Vec<SignedConfig>, MemberList), Malformed> = read(&mut reader);

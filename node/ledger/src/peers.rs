@@ -53,14 +53,14 @@ impl fmt::Display for FrameRejection {
             FrameRejection::OtherCluster => "the frame is of another cluster",
             FrameRejection::OtherTarget => "the frame is for another node",
             FrameRejection::OtherNumber => "certificate and envelope name different nodes",
-            FrameRejection::NotMember => "the sender is not in the roster",
+            FrameRejection::NotMember => "the sender is not in the member list",
             FrameRejection::Retired => "the sender is retired",
-            FrameRejection::OtherKey => "the certificate's key is not the one in the roster",
-            FrameRejection::OtherDisk => "the sender's disk is not the one in the roster",
+            FrameRejection::OtherKey => "the certificate's key is not the one in the member list",
+            FrameRejection::OtherDisk => "the sender's disk is not the one in the member list",
             FrameRejection::OlderRelease => {
                 "the sender's release does not read the cluster's feature level: install a newer one on it"
             }
-            FrameRejection::UnexpectedMembership => "a membership names nodes that are not in the roster",
+            FrameRejection::UnexpectedMembership => "a membership names nodes that are not in the member list",
             FrameRejection::Unsigned => "the batch is not signed by this cluster",
             FrameRejection::ImplausibleVote => "a vote does not belong to the sender, or has an impossible term",
             FrameRejection::BusyWithSnapshot => "this node is still storing a snapshot",

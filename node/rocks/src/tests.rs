@@ -171,12 +171,12 @@ async fn the_folder_is_private() {
     let folder = temp_folder();
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let disk = open_disk(folder.path());
-    disk.open_file("book").unwrap().append(b"x").unwrap();
+    disk.open_file("file").unwrap().append(b"x").unwrap();
     let mode = |path: PathBuf| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     for inner in ["", "tables", "files"] {
         assert_eq!(mode(folder.path().join(inner)), 0o700, "{inner}");
     }
-    assert_eq!(mode(folder.path().join("files/book")), 0o600);
+    assert_eq!(mode(folder.path().join("files/file")), 0o600);
     assert_eq!(mode(folder.path().join("lock")), 0o600);
 }
 
@@ -184,8 +184,8 @@ async fn the_folder_is_private() {
 async fn an_append_only_file_grows_is_cut_and_removed() {
     let folder = temp_folder();
     let disk = open_disk(folder.path());
-    let file = disk.open_file("book").unwrap();
-    let again = disk.open_file("book").unwrap();
+    let file = disk.open_file("file").unwrap();
+    let again = disk.open_file("file").unwrap();
     file.append(b"one").unwrap();
     again.append(b"two").unwrap();
     file.sync().await.unwrap();
@@ -197,11 +197,11 @@ async fn an_append_only_file_grows_is_cut_and_removed() {
     file.truncate(99).unwrap();
     file.append(b"!").unwrap();
     assert_eq!(again.read_at(0, 99).unwrap(), b"onet!");
-    assert_eq!(disk.remove_file("book").unwrap_err().cause, "it is open");
+    assert_eq!(disk.remove_file("file").unwrap_err().cause, "it is open");
     drop((file, again));
-    assert_eq!(disk.list_files().unwrap(), ["book"]);
-    assert_eq!(disk.open_file("book").unwrap().len().unwrap(), 5);
-    disk.remove_file("book").unwrap();
+    assert_eq!(disk.list_files().unwrap(), ["file"]);
+    assert_eq!(disk.open_file("file").unwrap().len().unwrap(), 5);
+    disk.remove_file("file").unwrap();
     assert_eq!(disk.list_files().unwrap(), [""; 0]);
     assert!(disk.open_file("../tables/CURRENT").is_err() && disk.remove_file("..").is_err());
 }
@@ -280,7 +280,7 @@ async fn acknowledged_writes_survive_a_kill() {
 async fn child_fills_its_disk() {
     let hook: FatalHook = Box::new(|failure| eprintln!("fatal: {}", failure.operation));
     let disk = RocksDisk::open(&child_folder(), hook).unwrap();
-    let file = disk.open_file("book").unwrap();
+    let file = disk.open_file("file").unwrap();
     let mut written = 0;
     while disk.write(batch_with_put(&format!("{written:04}"), &"x".repeat(16 << 10))).await.is_ok() {
         written += 1;
@@ -309,7 +309,7 @@ async fn refuses_to_go_on_when_the_disk_is_full() {
     let disk = open_disk(folder.path());
     assert_eq!(pairs_as_text(&disk, Space::Records).len(), written, "all that was acknowledged, and nothing else");
     disk.write(batch_with_put("room again", "1")).await.unwrap();
-    assert_eq!(disk.open_file("book").unwrap().read_at(0, 99).unwrap(), b"fits again");
+    assert_eq!(disk.open_file("file").unwrap().read_at(0, 99).unwrap(), b"fits again");
 }
 
 /// The write-ahead log that is not empty.

@@ -245,7 +245,7 @@ async fn complete_interrupted_audit_records(audit: Weak<AuditManager>) {
 
 fn is_ok_or_warn(result: Result<(), Error>) -> bool {
     if let Err(why) = &result {
-        tracing::warn!(%why, "calls that a crash interrupted get their outcome in the audit book at the next opening");
+        tracing::warn!(%why, "calls that a crash interrupted get their outcome in the audit log at the next opening");
     }
     result.is_ok()
 }
@@ -260,7 +260,7 @@ async fn follow_ledger(unsealer: Weak<Unsealer>) {
         if let Some(lineage) = unsealer.service.ledger.lineage()
             && let Err(why) = unsealer.service.audit_log.bind_to_cluster(lineage)
         {
-            tracing::error!(%why, "the audit book cannot be written");
+            tracing::error!(%why, "the audit log cannot be written");
         }
         drop(unsealer);
         let changed = match must_retry {

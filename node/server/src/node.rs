@@ -133,7 +133,7 @@ impl fmt::Display for NodeStartFailed {
         match self {
             NodeStartFailed::Ledger(why) => why.fmt(f),
             NodeStartFailed::Matrix(rpc) => write!(f, "no line of the policy's matrix says who may call {rpc}"),
-            NodeStartFailed::AuditLog(why) => write!(f, "the audit book: {why}"),
+            NodeStartFailed::AuditLog(why) => write!(f, "the audit log: {why}"),
             NodeStartFailed::IdentityKeyMismatch => f.write_str(
                 "the key in [tls.peers] is not the key of this data folder, and a node cannot change its key: put the old key back, \
                  and do not stop nodes that still run (runbook renew-certificates)",
@@ -368,7 +368,7 @@ impl Node {
         self.service.audit_log.flush_flood_buffer();
         self.unsealer.seal_on_request().await;
         if let Err(why) = self.service.audit_log.sync().await {
-            tracing::error!(%why, "the audit book could not be synced");
+            tracing::error!(%why, "the audit log could not be synced");
         }
         self.service.ledger.shutdown().await;
     }
@@ -379,10 +379,10 @@ impl Node {
             Ok(Ok(())) => {}
             Ok(Err(why)) => tracing::warn!(
                 %why,
-                "the newest signature of the audit book could not be stored in the cluster"
+                "the newest signature of the audit log could not be stored in the cluster"
             ),
             Err(_) => tracing::warn!(
-                "the newest signature of the audit book could not be stored in the cluster: no majority answers"
+                "the newest signature of the audit log could not be stored in the cluster: no majority answers"
             ),
         }
         if self.service.ledger.status().role == RaftRole::Leader

@@ -55,7 +55,7 @@ impl UnsealedKeys {
             return Err(UnavailableReason::Contended.into());
         }
         if root.number() != config.root || root.commitment(&config.lineage) != config.root_commitment {
-            return Err(Error::Internal(InternalError("the root key is not the one that the header names")));
+            return Err(Error::Internal(InternalError("the root key is not the one that the cluster config names")));
         }
         check_records_match_config(config, view)?;
         let sealed = view.record(&RecordKey::singleton(Table::Keyring)).ok_or(BROKEN_KEYRING)?;
@@ -119,7 +119,11 @@ fn check_records_match_config(config: &ClusterConfig, view: &LedgerView) -> Resu
         && digest(Table::Custodians) == config.custodians
         && digest(Table::Keyring) == config.keyring
         && slots == config.slots;
-    if good { Ok(()) } else { Err(InternalError("the open records are not those that the header names").into()) }
+    if good {
+        Ok(())
+    } else {
+        Err(InternalError("the open records are not those that the cluster config names").into())
+    }
 }
 
 /// Most candidates for the next root key, per sending node: an earlier one may still be on its way into the ledger.

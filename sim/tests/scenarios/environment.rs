@@ -148,13 +148,13 @@ fn failed_sync_may_or_may_not_be_durable() {
     let kept = |seed| {
         simulate(async move {
             let disk = seeded_disk(seed);
-            let file = disk.open_file("book").unwrap();
+            let file = disk.open_file("file").unwrap();
             file.append(b"page").unwrap();
             disk.fail_next_write();
             let first = file.sync().await.unwrap_err();
             assert_eq!((file.append(b"more"), file.sync().await), (Err(first.clone()), Err(first)));
             disk.crash();
-            let file = disk.open_file("book").unwrap();
+            let file = disk.open_file("file").unwrap();
             file.append(b"!").unwrap();
             file.sync().await.unwrap();
             file.len().unwrap()
@@ -168,7 +168,7 @@ fn failed_sync_may_or_may_not_be_durable() {
 fn a_full_disk_takes_nothing_new_and_can_be_read() {
     simulate(async {
         let disk = seeded_disk(1);
-        let file = disk.open_file("book").unwrap();
+        let file = disk.open_file("file").unwrap();
         put(&disk, Space::Records, 1, b"value").await.unwrap();
         file.append(b"page").unwrap();
         disk.fill();
@@ -186,7 +186,7 @@ fn a_full_disk_takes_nothing_new_and_can_be_read() {
         disk.free_space();
         disk.crash();
         put(&disk, Space::Records, 2, b"value").await.unwrap();
-        disk.open_file("book").unwrap().append(b"more").unwrap();
+        disk.open_file("file").unwrap().append(b"more").unwrap();
     });
 }
 
@@ -302,7 +302,7 @@ fn a_wiped_disk_is_empty() {
     simulate(async {
         let disk = seeded_disk(1);
         put(&disk, Space::Node, 1, b"who").await.unwrap();
-        disk.open_file("book").unwrap().append(b"page").unwrap();
+        disk.open_file("file").unwrap().append(b"page").unwrap();
         drop(disk.write(Batch::default()));
         disk.crash();
         disk.wipe();

@@ -132,12 +132,12 @@ fn refuses_frames_of_non_members_and_says_why() {
             request_read_index_with(&cluster, |e, c| (e.sender, c.claimed_id) = (9, NodeId(9))).await,
         ];
         let wanted = [
-            "the certificate's key is not the one in the roster",
+            "the certificate's key is not the one in the member list",
             "certificate and envelope name different nodes",
-            "the sender's disk is not the one in the roster",
+            "the sender's disk is not the one in the member list",
             "the frame is of another cluster",
             "the frame is for another node",
-            "the sender is not in the roster",
+            "the sender is not in the member list",
         ];
         assert_eq!(results.map(Result::unwrap_err), wanted);
         let good = request_read_index_with(&cluster, |_, _| ()).await.unwrap();

@@ -180,7 +180,7 @@ impl AuditLogWriter {
 }
 
 fn append_frame(kind: AuditFrameKind, previous_hash: &Digest, body: &[u8], out: &mut Vec<u8>) -> Digest {
-    assert!(body.len() <= BODY_BYTES_MAX, "pages and heads are bounded by their fields");
+    assert!(body.len() <= BODY_BYTES_MAX, "records and heads are bounded by their fields");
     let length = u32::try_from(body.len()).expect("a body is bounded");
     let hash = frame_hash(kind, previous_hash, body);
     out.push(kind as u8);

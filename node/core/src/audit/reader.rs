@@ -44,7 +44,7 @@ pub enum AuditLogErrorKind {
 
 impl fmt::Display for AuditLogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the audit book is damaged at record {} (byte {} of its file): ", self.record, self.offset)?;
+        write!(f, "the audit log is damaged at record {} (byte {} of its file): ", self.record, self.offset)?;
         f.write_str(match self.kind {
             AuditLogErrorKind::NotAnAuditLog => "the file is not an audit file",
             AuditLogErrorKind::NotAFrame => "there is no record there",

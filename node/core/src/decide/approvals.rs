@@ -480,7 +480,7 @@ fn read_approval_policy(txn_ctx: &TxnContext<'_>) -> Result<Option<ApprovalPolic
 }
 
 pub(super) fn current_generation(txn_ctx: &TxnContext<'_>) -> Result<u64, InternalError> {
-    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
+    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
     Ok(newest.config.generation)
 }
 

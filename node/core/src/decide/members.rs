@@ -279,7 +279,7 @@ pub fn begin_generation(
     drbg: &mut Drbg,
 ) -> Result<Txn, Error> {
     if !mandate.is_valid_for_chain(chain) {
-        return Err(InvalidRequest::BadRequest("a mandate that follows from the newest header").into());
+        return Err(InvalidRequest::BadRequest("a mandate that follows from the newest cluster config").into());
     }
     let after = member_list_after_recovery(chain, &mandate.mandate.survivor, &mandate.mandate.stay)?;
     let renewed = txn_ctx.keyring.with_new_txn_and_audit_keys(drbg);
@@ -325,7 +325,7 @@ pub fn member_list_after_recovery(
 /// The current member list.
 pub fn read_member_list(view: &dyn RecordView) -> Result<MemberList, InternalError> {
     let found = sealed_records::read_clear(view, &RecordKey::singleton(Table::MemberList))?;
-    found.map(|(member_list, _)| member_list).ok_or(InternalError("an open node has no roster"))
+    found.map(|(member_list, _)| member_list).ok_or(InternalError("an open node has no member list"))
 }
 
 fn next_member_list(before: &MemberList) -> MemberList {
@@ -369,7 +369,7 @@ impl MemberListUpdate {
         member_list: &MemberList,
         sign: impl FnOnce(SignedConfig) -> SignedConfig,
     ) -> Result<MemberListUpdate, Error> {
-        let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
+        let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
         let mut config = ClusterConfig { member_list: sha256(&[&member_list.to_bytes()]), ..next_config(&newest) };
         change(&mut config);
         let (old, new, record) = (

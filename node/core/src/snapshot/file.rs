@@ -102,7 +102,7 @@ impl fmt::Display for SnapshotFileError {
             SnapshotFileError::Trailing => "something follows the end of the snapshot",
             SnapshotFileError::Unreadable => "a record in the file cannot be read",
             SnapshotFileError::OtherState => "the data in the file does not match its state hash",
-            SnapshotFileError::BrokenChain => "the header chain in the file is not valid",
+            SnapshotFileError::BrokenChain => "the config chain in the file is not valid",
             SnapshotFileError::Forged => "the file is not signed by a member of its cluster",
         })
     }

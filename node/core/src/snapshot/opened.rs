@@ -98,7 +98,7 @@ impl OpenedSnapshot {
         if slot.holds_half {
             return Err(OpenSnapshotError::WantsHsm);
         }
-        let head = &snapshot.chain.head().ok_or(InternalError("its header chain has no end"))?.config;
+        let head = &snapshot.chain.head().ok_or(InternalError("its config chain has no end"))?.config;
         let slot_kek = SlotKek::from_unsealing_secret(&secret, &sharing, slot.number);
         let root = slot.unlock(&slot_kek, &lineage, &head.root_commitment);
         let root = root.ok_or(InternalError("the shares are right, and its slot does not open"))?;

@@ -234,7 +234,7 @@ impl StateLoader {
             (Some(genesis), Some(member_list)) => {
                 ConfigChain::verify_from_genesis(genesis, self.configs, member_list).map_err(LoadFailed::Damaged)?
             }
-            _ => return Err(LoadFailed::Damaged("genesis or roster is missing")),
+            _ => return Err(LoadFailed::Damaged("genesis or member list is missing")),
         };
         if chain.lineage().is_some_and(|found| pinned_lineage != Some(found)) {
             return Err(LoadFailed::Damaged("the state is of another cluster"));

@@ -460,7 +460,7 @@ fn member_list_must_match_the_newest_config() {
     let record = RecordKey::singleton(Table::MemberList);
     let stored = [&1_u64.to_be_bytes()[..], &other.to_bytes()].concat();
     let error = load_error_with_changed_pair(&fixture, Space::Records, record.to_array().to_vec(), stored);
-    assert_eq!(error, "the roster is not the one that the header names");
+    assert_eq!(error, "the member list is not the one that the cluster config names");
     let alone = fixture.next_config_txn(|h| h.member_list = sha256(&[&other.to_bytes()]));
     assert_eq!(
         fixture.apply(vec![alone]),

@@ -110,7 +110,7 @@ fn membership_that_differs_from_the_member_list_is_not_appended() {
         let before = cluster.node(2).status().last_log_index;
         for strangers in [&[1, 2, 9][..], &[1, 2], &[1, 2, 3, 4]] {
             let refused = send_membership_entry(&cluster, strangers).await.unwrap_err();
-            assert!(refused.contains("not in the roster"), "{strangers:?}: {refused}");
+            assert!(refused.contains("not in the member list"), "{strangers:?}: {refused}");
         }
         assert_eq!((cluster.node(2).status().last_log_index, NodeId(2)), (before, cluster.node(2).status().node));
         assert_eq!(send_membership_entry(&cluster, &[1, 2, 3]).await, Ok(()), "the voters are unchanged");

@@ -32,7 +32,7 @@ impl AuditLog {
             batch.written.subscribe()
         };
         async move {
-            let ended = DiskFailed { operation: "writing the audit book", cause: "the node is ending".into() };
+            let ended = DiskFailed { operation: "writing the audit log", cause: "the node is ending".into() };
             written.wait_for(Clone::clone).await.unwrap_or(Err(ended.into()))
         }
     }

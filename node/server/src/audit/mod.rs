@@ -156,7 +156,7 @@ impl AuditLog {
         if written.is_ok() && (state.bytes >= FILE_BYTES_MAX || buggify!("an audit file is turned over early")) {
             let position = *state.writer.position();
             if let Err(why) = state.rotate_file(&*self.disk, position) {
-                tracing::debug!(%why, "the audit book goes on in the same file");
+                tracing::debug!(%why, "the audit log goes on in the same file");
             }
         }
         drop(state);
@@ -179,7 +179,7 @@ impl AuditLog {
             return Vec::new();
         };
         let accepted_txns = outage.accepted_txns();
-        tracing::info!(pages = outage.records.len(), "the audit book can be written again: calls are answered");
+        tracing::info!(pages = outage.records.len(), "the audit log can be written again: calls are answered");
         outage.records.into_iter().for_each(|record| push_recent(&mut state.recent, Arc::new(record)));
         drop(state);
         self.newest.replace(number);
@@ -236,7 +236,7 @@ impl AuditLog {
             // the files themselves, not their places in the list: another sync may have shortened it.
             Ok(()) => state.unsynced_full_files.retain(|file| !full.iter().any(|known| Arc::ptr_eq(known, file))),
             Err(why) if state.sync_failure.is_none() => {
-                tracing::error!(%why, "the audit book cannot be written: calls are refused until this node is restarted");
+                tracing::error!(%why, "the audit log cannot be written: calls are refused until this node is restarted");
                 state.sync_failure = Some(why.clone());
                 drop(state);
                 self.writability_changed.replace(());
@@ -391,7 +391,7 @@ impl WriterState {
             Ok(_) => records.into_iter().for_each(|record| push_recent(&mut self.recent, Arc::new(record))),
             Err(_) if self.sync_failure.is_some() => {}
             Err(why) => {
-                tracing::error!(%why, "the audit book cannot be written, so calls are refused: make room on the disk of the data \
+                tracing::error!(%why, "the audit log cannot be written, so calls are refused: make room on the disk of the data \
                     folder, and they are answered again");
                 self.outage = Some(Outage::new(why.clone(), records));
             }

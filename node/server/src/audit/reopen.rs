@@ -152,7 +152,7 @@ fn repair_log_end(mut files: VecDeque<ScannedFile>) -> Result<Option<AuditLogEnd
         tracing::warn!(
             file = name,
             left_bytes = summary.whole_bytes,
-            "removed an incomplete record at the end of the audit book"
+            "removed an incomplete record at the end of the audit log"
         );
         file.truncate(summary.whole_bytes)?;
     }

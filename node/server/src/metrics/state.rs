@@ -67,15 +67,15 @@ impl StateMetrics {
         let open_help = "1 while the node holds the root key, 0 while it is sealed";
         let ceremony_help = "1 while the node hosts an unseal ceremony that waits for shares";
         let shares_help = "Shares that the ceremony on this node has received";
-        let unsigned_help = "Records of this node's audit book that the node has not signed yet";
+        let unsigned_help = "Records of this node's audit log that the node has not signed yet";
         StateMetrics {
             open: register_gauge(r, "seal_open", open_help),
             serving: register_gauge(r, "serving", "1 while the node can answer calls that use keys"),
             ceremony_open: register_gauge(r, "ceremony_open", ceremony_help),
             ceremony_shares: register_gauge(r, "ceremony_shares", shares_help),
-            audit_records: register_gauge(r, "audit_pages", "Records in this node's audit book"),
+            audit_records: register_gauge(r, "audit_pages", "Records in this node's audit log"),
             audit_unsigned_records: register_gauge(r, "audit_unsigned_pages", unsigned_help),
-            audit_log_failed: register_gauge(r, "audit_book_failed", "1 while the audit book cannot be written"),
+            audit_log_failed: register_gauge(r, "audit_book_failed", "1 while the audit log cannot be written"),
             barrier_terms: register_gauge(r, "barrier_terms", terms_help),
             barrier_age,
             hsm_up,

@@ -107,7 +107,7 @@ impl Service {
             ..AuditRecordFields::without_caller(Operation::BeginUnseal)
         });
         if let Err(why) = self.audit_log.write(record) {
-            tracing::error!(%why, "the opening of the node is not in the audit book yet");
+            tracing::error!(%why, "the opening of the node is not in the audit log yet");
         }
     }
 }

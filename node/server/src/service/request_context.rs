@@ -122,7 +122,7 @@ impl<T> PendingResponse<T> {
 
     /// The answer to send, or the error that the final check found.
     pub(crate) fn into_audited(self, final_check: FinalCheck) -> Audited<Result<T, Error>> {
-        debug_assert!(self.ctx.audited, "no page, no answer");
+        debug_assert!(self.ctx.audited, "no answer without its audit record");
         let recorded_outcome = OutcomeCode::from_result(&self.answer);
         let answer = final_check.stale_reason.map_or(self.answer, |error| Err(error.into()));
         self.ctx.observe_latency(final_check.now);

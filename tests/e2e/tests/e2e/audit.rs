@@ -47,13 +47,13 @@ fn full_audit_disk_refuses_calls_until_space_is_freed() {
     disk.fill().unwrap();
     let mut message = String::new();
     wait_until("a call is refused", || encrypt_error(&program).inspect(|output| message = output.clone()).is_some());
-    assert!(message.contains("the audit book cannot be written"), "{message}");
+    assert!(message.contains("the audit log cannot be written"), "{message}");
     disk.free_space().unwrap();
     wait_until("calls are answered again", || encrypt_error(&program).is_none());
 
     let log = read_log(process.log());
     assert_eq!(log.matches("make room on the disk").count(), 1, "{log}");
-    assert_eq!(log.matches("the audit book can be written again").count(), 1, "{log}");
+    assert_eq!(log.matches("the audit log can be written again").count(), 1, "{log}");
     assert!(process.stop(WITHIN).unwrap().success());
     assert!(count_audit_records(&program, &home) > 2);
 }

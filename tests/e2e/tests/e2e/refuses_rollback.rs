@@ -145,7 +145,7 @@ fn move_files(files: &[PathBuf], to: &Path) {
 
 #[test]
 fn refuses_to_open_after_its_audit_log_was_lost() {
-    const LOST: &str = "the audit book lacks records that the cluster knows";
+    const LOST: &str = "the audit log lacks records that the cluster knows";
     run_test(async {
         let mut cluster = start_open_cluster("new-book").await;
         let sealed = encrypt(&cluster, VICTIM, TEST_KEY, b"before").await.unwrap();

@@ -112,7 +112,7 @@ pub fn delete_older_terms(
     since: u64,
     drbg: &mut Drbg,
 ) -> Result<Option<Txn>, Error> {
-    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
+    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
     if newest.config.number != since {
         return Ok(None);
     }

@@ -64,7 +64,7 @@ pub fn begin_resharing(
     check_no_resharing_by_another_admin(txn_ctx, permit.caller().identity())?;
     let (signed_genesis, _): (SignedGenesis, _) = read_clear(txn_ctx.view, &RecordKey::singleton(Table::Genesis))?
         .ok_or(InternalError("an open node has no genesis"))?;
-    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
+    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
     let holders =
         if req.custodians.is_empty() { &current_holder_keys(txn_ctx.view, &before)? } else { &req.custodians };
     let threshold = if req.threshold == 0 { before.threshold } else { req.threshold };

@@ -78,7 +78,7 @@ impl KeyringUpdate {
         change: impl FnOnce(&mut ClusterConfig),
         drbg: &mut Drbg,
     ) -> Result<KeyringUpdate, Error> {
-        let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
+        let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
         let holders_are_members = holders.is_subset(&read_member_list(txn_ctx.view)?.active_nodes());
         if Some(next.number()) != newest.config.root.checked_add(1) || !holders_are_members {
             return Err(UnavailableReason::Contended.into());
@@ -116,7 +116,7 @@ impl KeyringUpdate {
         change: impl FnOnce(&mut ClusterConfig),
         drbg: &mut Drbg,
     ) -> Result<KeyringUpdate, Error> {
-        let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
+        let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
         if newest.config.root != root.number() {
             return Err(UnavailableReason::Contended.into());
         }

@@ -18,7 +18,7 @@ pub fn seal_all(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
-    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
+    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
     let config = ClusterConfig { seal_epoch: newest.config.seal_epoch + 1, ..next_config(&newest) };
     let epoch = config.seal_epoch;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);

@@ -193,7 +193,7 @@ pub fn set_slot_requirement(
 /// Lets HSMs unseal nodes again after a seal-all. None if all slots are armed. Only an unsealed node can sign this, and
 /// after a seal-all only custodians can unseal the first node.
 pub fn arm_slots(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
-    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no header"))?;
+    let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
     let mut all = read_slots(txn_ctx.view)?;
     let mut puts = Vec::new();
     for slot in &mut all {

@@ -58,14 +58,14 @@ async fn maintain_log(service: Weak<Service>) {
             Ok(None) => {}
             Ok(Some(file)) => tracing::error!(
                 file,
-                "a file of the audit book was removed while this node writes it: it is written again, whole; find out what \
+                "a file of the audit log was removed while this node writes it: it is written again, whole; find out what \
                  removes files there, and keep it out of the data folder"
             ),
             Err(_) if last_logged == restored.as_ref().err().cloned() => {}
             Err((file, why)) => tracing::error!(
                 file,
                 %why,
-                "a file of the audit book was replaced or changed while this node writes it: keep a copy of the folder, and find \
+                "a file of the audit log was replaced or changed while this node writes it: keep a copy of the folder, and find \
                  out what changes files there; if another file has its name, move that away while this node runs: it then \
                  writes its own again"
             ),
@@ -104,7 +104,7 @@ async fn remove_old_records(audit: Weak<AuditManager>) {
         runtime::sleep(REMOVE_EVERY).await;
         let Some(audit) = audit.upgrade() else { return };
         if let Err(why) = audit.remove_old_records().await {
-            tracing::debug!(%why, "old pages of the audit book wait");
+            tracing::debug!(%why, "old records of the audit log are not removed yet");
         }
     }
 }

@@ -78,8 +78,8 @@ impl AuditManager {
         let head = SignedHead::from_bytes(&record.value).map_err(|_| InternalError("an audit head cannot be read"))?;
         let is_contained =
             self.service.audit_log.contains_head(&head.head, &self.service.config.identity).map_err(|why| {
-                tracing::error!(%why, "the audit book cannot be read back");
-                InternalError("the audit book cannot be read back")
+                tracing::error!(%why, "the audit log cannot be read back");
+                InternalError("the audit log cannot be read back")
             })?;
         if !is_contained {
             tracing::error!(page = head.head.number, "{}", UnavailableReason::AuditLogLost);
@@ -144,7 +144,7 @@ impl AuditManager {
             };
             for (record_key, bytes) in &leftovers {
                 let record = AuditRecord::from_bytes(bytes)
-                    .map_err(|_| InternalError("a page that travelled cannot be read"))?;
+                    .map_err(|_| InternalError("a replicated audit record cannot be read"))?;
                 if record.node == self.service.config.node {
                     self.resolve_intent(*record_key, &record, &logged_intents)?;
                 }

@@ -31,7 +31,7 @@ impl AuditManager {
             .min(self.service.ledger.view().applied_position().cluster_time);
         let before = |age: Duration| UnixMs(now.0.saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX)));
         let to_error = |why| {
-            tracing::warn!(%why, "old files of the audit book could not be removed");
+            tracing::warn!(%why, "old files of the audit log could not be removed");
             Error::from(UnavailableReason::AuditLogFull)
         };
         self.service
@@ -53,7 +53,7 @@ impl AuditManager {
         self.service.audit_log.remove_old_files(&old).map_err(to_error)?;
         tracing::info!(
             pages = old.last_record,
-            "the oldest records of the audit book were removed, as `keep_days` says"
+            "the oldest records of the audit log were removed, as `keep_days` says"
         );
         Ok(Some(old.last_record))
     }
